@@ -15,6 +15,7 @@ from cluster.consensus import NodeInfo
 from cluster.http.server import make_runner
 from cluster.service.service import Service
 from cluster.service.settings import ServiceSettings
+from state_machine.commands import ClaimTracker
 from state_machine.machine import StateMachine
 from state_machine.recovery import begin_new_cluster
 from testkit.trackers import memory_consensus
@@ -27,7 +28,7 @@ from .tls import Authority
 ADDRESS: Final = "192.0.2.100"
 URL: Final = f"https://{ADDRESS}:{PORT}"
 _TOKEN_MS: Final = 7 * 86_400_000
-_RESTORE_MS: Final = 60_000  # Two real restores are at least this far apart. A run does not wait that long.
+_DOWNTIME_SECONDS: Final = 3.0  # Two real restores are further apart than this.
 
 
 class Tracker:
@@ -35,7 +36,7 @@ class Tracker:
 
     def __init__(self) -> None:
         self.history: list[t.FileView] = []
-        self._restores = 0
+        self._claim: ClaimTracker | None = None
         # These are called when the change is committed, before any device hears of it.
         self.on_published: Callable[[t.FileView], None] = lambda _: None
         self.on_withdrawn: Callable[[t.FileView], None] = lambda _: None
@@ -56,7 +57,7 @@ class Tracker:
             heartbeat_seconds=1.0,
             relay_connections_max=0,
         )
-        service = Service(self.consensus, self._machine, settings, cast(Any, Authority()))
+        service = Service(self.consensus, self._machine, settings, cast(Any, Authority()), claim=self._claim)
 
         def on_change(change: Any) -> None:
             for event in change.events:
@@ -85,17 +86,34 @@ class Tracker:
             self.on_withdrawn(version)
 
     def save_snapshot(self) -> None:
-        self._snapshot = b"".join(self._machine.freeze().slices()), list(self.history)
+        self._snapshot = self._copy_state()
 
     async def restore_snapshot(self, directory: Path) -> None:
         """Replace the node with a new cluster that starts from the last snapshot, as `tracker restore` does."""
+        machine = await self._stop_and_load(*self._snapshot)
+        begin_new_cluster(machine.state, "n1", now_ms=unix_ms(), tokens_end_ms=unix_ms() + _TOKEN_MS)
+        await self.start(directory, machine)
+
+    async def roll_back(self, directory: Path) -> None:
+        """Restart the node with the state of the last snapshot, as if its home were restored from a file backup."""
+        machine = await self._stop_and_load(*self._snapshot)
+        # Only a home's tracker recovers by itself. An earlier claim would have closed the registration.
+        self._claim = ClaimTracker("n1", "ana", is_founder=True, invite_hash=None)
+        await self.start(directory, machine)
+
+    async def restart(self, directory: Path) -> None:
+        """Restart the node with its current state, which begins a timeline."""
+        await self.start(directory, await self._stop_and_load(*self._copy_state()))
+
+    def _copy_state(self) -> tuple[bytes, list[t.FileView]]:
+        return b"".join(self._machine.freeze().slices()), list(self.history)
+
+    async def _stop_and_load(self, state: bytes, history: list[t.FileView]) -> StateMachine:
         NETWORK.kill(self.process)
-        state, history = self._snapshot
         self.history = list(history)
+        await asyncio.sleep(_DOWNTIME_SECONDS)
         machine = StateMachine()
         loader = machine.loader()
         loader.feed(state)
         loader.finish()
-        self._restores += 1
-        begin_new_cluster(machine.state, "n1", unix_ms() + _TOKEN_MS + self._restores * _RESTORE_MS)
-        await self.start(directory, machine)
+        return machine

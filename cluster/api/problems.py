@@ -201,6 +201,14 @@ BEHIND = ProblemType(
     "Try another node, or try again in a moment.",
     retry=True,
 )
+ROLLED_BACK = ProblemType(
+    "rolled-back",
+    503,
+    "Trackers have gone back in time",
+    "The cluster's history lacks the position in the `Trimaran-Position` header, because the data directories were "
+    "replaced by earlier copies. Nothing was done.",
+    f"An operator must stop all trackers, and then run this on one of them: {command_line('tracker restore', 'DIR')}",
+)
 OUTCOME_UNKNOWN = ProblemType(
     "outcome-unknown",
     504,

@@ -22,6 +22,7 @@ from cluster.api.network.addresses import host_and_port
 from cluster.api.network.resolver import peer_session
 from cluster.api.types import Status, StatusResponse
 from cluster.client.http_exchange import Exchange, Succeeded, encode_request, exact_timeout
+from cluster.client.latest_position import LatestPosition
 from cluster.client.trusted_ca import TrustedCa
 
 TRACKERS_PATH: Final = "/v1/trackers"  # Served by peers.
@@ -88,7 +89,7 @@ async def fetch_node_status(
     tls = await asyncio.to_thread(TrustedCa, ca, None, node_keys)
     async with peer_session() as http:
         attempts = [
-            Exchange(http, tls).send(
+            Exchange(http, tls, LatestPosition()).send(
                 url,
                 encode_request(Status()),
                 connect_seconds=CONNECT_SECONDS,

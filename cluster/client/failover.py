@@ -27,6 +27,7 @@ from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
+from cluster.api.problems import ROLLED_BACK
 from cluster.api.tasks import cancel_and_wait
 from cluster.api.tracker_health import NO_QUORUM
 from cluster.api.types import Problem
@@ -217,6 +218,11 @@ def _error(call: _Call) -> TrackerError:
         return _unknown_outcome(call)
     if call.rejection is not None:
         return ApiProblem(call.rejection)
+    for failure in call.failures.values():
+        if (
+            failure.code == ROLLED_BACK.code
+        ):  # A quorum has confirmed this, so the other failures do not matter.
+            return Unavailable(failure.message, code=failure.code, hint=failure.hint)
     messages = {url: failure.message for url, failure in call.failures.items()}
     reasons = _join_reasons(messages)
     if call.has_only_permanent_failures:

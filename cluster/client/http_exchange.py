@@ -24,8 +24,11 @@ from yarl import URL
 
 from cluster.api.certificates import DATE_ERRORS, CertificateError
 from cluster.api.logins import Login
+from cluster.api.positions import POSITION_HEADER
+from cluster.api.problems import ROLLED_BACK
 from cluster.api.types import Problem
 from cluster.client.idempotency import update_clock_offset
+from cluster.client.latest_position import LatestPosition
 from cluster.client.trusted_ca import TrustedCa
 from state_machine.schema.operations import Access, Operation, Route
 
@@ -125,7 +128,8 @@ def exact_timeout(total_seconds: float, connect_seconds: float | None = None) ->
 class Exchange:
     """Sends requests over a shared aiohttp session, without retries."""
 
-    def __init__(self, http: aiohttp.ClientSession, trusted_ca: TrustedCa) -> None:
+    def __init__(self, http: aiohttp.ClientSession, trusted_ca: TrustedCa, position: LatestPosition) -> None:
+        self.position = position
         self._http = http
         self._trusted_ca = trusted_ca
 
@@ -139,11 +143,14 @@ class Exchange:
                 tls = tls.presenting(request.login)
             except CertificateError as error:
                 raise _UnusableLoginError(str(error)) from error
+        headers = request.headers(accept)
+        if self.position.text and request.route.access is Access.LOGIN:
+            headers[POSITION_HEADER] = self.position.text
         return self._http.request(
             request.route.method,
             URL(url + request.path, encoded=True),
             data=request.body,
-            headers=request.headers(accept),
+            headers=headers,
             ssl=tls,
             timeout=timeout,
             allow_redirects=False,
@@ -156,6 +163,7 @@ class Exchange:
         try:
             async with self.open(url, request, exact_timeout(total_seconds, connect_seconds)) as response:
                 body = await read_body(response)
+                self.position.advance(response.headers.get(POSITION_HEADER, ""))
                 # `update_clock_offset` sets the offset by which new idempotency keys are dated, so the date must
                 # come from a node with a correct clock. A node with a wrong clock rejects all logins, but
                 # may still serve open routes. A 400 counts too, because it may reject a key for being dated
@@ -236,7 +244,7 @@ def classify_error(response: aiohttp.ClientResponse, body: bytes) -> Rejected | 
         is_indefinite=problem.outcome == "indefinite",
         retry_after_seconds=problem.retry_after_seconds,
         # A command that triggers a bug would trigger it again, so each tracker is tried only once.
-        is_permanent=status == 501 or problem.reason == "internal",
+        is_permanent=status == 501 or problem.reason == "internal" or problem.code == ROLLED_BACK.code,
         code=problem.code,
         hint=problem.hint,
         problem=problem,

@@ -35,6 +35,7 @@ from cluster.client.http_exchange import (
     is_node_local_rejection,
     read_body,
 )
+from cluster.client.latest_position import LatestPosition
 from cluster.client.trusted_ca import TrustedCa
 from cluster.client.watch_stream import Heartbeat, WatchStream
 
@@ -101,6 +102,7 @@ class TrackerPool:
         client_certificate: tuple[Path, Path] | None,
         discovered: Sequence[str],
         on_discovered: Callable[[list[str], StatusResponse], Awaitable[None]] | None,
+        position: LatestPosition,
         clock: Callable[[], float],
         jitter: random.Random,
     ) -> None:
@@ -132,7 +134,7 @@ class TrackerPool:
         # By default, aiohttp retries GET, PUT and DELETE when a connection breaks. That would hide whether
         # the first attempt may have taken effect, so only `Failover` retries.
         self._http._retry_connection = False
-        self._exchange = Exchange(self._http, self.trusted_ca)
+        self._exchange = Exchange(self._http, self.trusted_ca, position)
         self._failover = Failover(self._exchange, self.candidates, clock)
         # -inf makes the first successful call start a discovery. `close` sets inf, which means never.
         self._next_discovery_at = float("-inf")

@@ -10,6 +10,7 @@ The stream retries forever. To detect an outage, measure the time since the last
 Revisions are the same on all nodes. A stream carries:
 
     ": hb"          A comment, which is a heartbeat.
+    ": position P"  A comment with the tracker's position, which covers the events that follow it.
     "data: JSON"    A `WatchMessage` with the events of one revision. Revocations are the exception to the
                     order: a message with `ahead` delivers them early, and they come again in their revision.
     "id: N" alone   No further events match the watch up to revision N, so it can resume from there.
@@ -26,6 +27,7 @@ import aiohttp
 import msgspec
 import orjson
 
+from cluster.api.positions import POSITION_COMMENT
 from cluster.api.problems import HISTORY_GONE
 from cluster.api.types import Problem, WatchMessage
 from cluster.client.candidates import Candidates
@@ -236,6 +238,8 @@ class WatchStream:
                         self._has_heartbeat = True
                         self._candidates.record_success(url)
                     yield Heartbeat(url, self._revision)
+                elif event.comment.startswith(POSITION_COMMENT):
+                    self._exchange.position.advance(event.comment.removeprefix(POSITION_COMMENT))
                 elif event.data is not None:
                     message = _parse_message(event.data)
                     if message.reason == "diverged":

@@ -27,6 +27,7 @@ from msgspec.structs import asdict
 from cluster.api import problems as kinds
 from cluster.api.decoding import DECODE_ERRORS
 from cluster.api.network.time_slices import TimeSlices
+from cluster.api.positions import POSITION_HEADER
 from cluster.api.routes import BY_NAME, ROUTES
 from cluster.api.types import Announce, ApiResponse, Watch
 from cluster.http.admin import ca_rotation, nodes, operators, user_management  # noqa: F401
@@ -143,12 +144,15 @@ class Dispatcher:
         service = self._service
         started = service.monotonic()
         route_name = "none"
+        request: Request | None = None
         try:
             route, params = await self._time_slices.run(connection_owner, self._find_route(http_request))
             route_name = route.name
-            response = await self._serve(Request(http_request, route, params), connection_owner)
+            request = Request(http_request, route, params)
+            response = await self._serve(request, connection_owner)
         except ProblemError as problem:
             response = self._problem(problem)
+            response.headers.update(self._position_header(request))
         except ConnectionError:
             log.debug("the client disconnected before the response: %s", route_name)
             http_request.protocol.force_close()
@@ -224,9 +228,16 @@ class Dispatcher:
                 return result
             body = self._encode(result)
             del result  # Free a large result before waiting for a slow client.
+            headers = _JSON_HEADERS | self._position_header(request)
             if len(body) > SLICE_BYTES:
-                return await self._send_large(request, body)
-            return await _send_small(request, body)
+                return await self._send_large(request, body, headers)
+            return await _send_small(request, body, headers)
+
+    def _position_header(self, request: Request | None) -> dict[str, str]:
+        """Return the header with this node's position if the caller is a device that is logged in, or no header."""
+        if request is None or not request.user or request.is_logged_out:
+            return {}
+        return {POSITION_HEADER: self._service.rollback.position()}
 
     def _hold_slot(self, request: Request) -> AbstractContextManager[None]:
         """Hold one of the node's slots for requests or for watches. Raises `ProblemError`."""
@@ -244,7 +255,7 @@ class Dispatcher:
         )
         return self._requests.reserve(request.owner, quotas)
 
-    async def _send_large(self, request: Request, body: bytes) -> web.StreamResponse:
+    async def _send_large(self, request: Request, body: bytes, headers: dict[str, str]) -> web.StreamResponse:
         """Send a large response in chunks, with backpressure. Raises `ProblemError` or ConnectionError."""
         with ExitStack() as held:
             try:
@@ -254,7 +265,7 @@ class Dispatcher:
                     raise
                 # The write has already taken effect, so an error that says "nothing was done" would be false.
                 raise ConnectionAbortedError from None
-            response = web.StreamResponse(headers=_JSON_HEADERS)
+            response = web.StreamResponse(headers=headers)
             response.content_length = len(body)
             await response.prepare(request.http_request)
             for start in range(0, len(body), SLICE_BYTES):
@@ -309,6 +320,8 @@ class Dispatcher:
         """Authenticate and rate-limit a user or an access key. Raises `ProblemError`."""
         service, route = self._service, request.route
         login = presented_login(request.http_request)
+        # This precedes the login check, because the device's login may be among the lost changes.
+        await service.rollback.check(request.http_request.headers.get(POSITION_HEADER, ""))
         request.login = with_user(service.state, login)
         if not service.is_logged_in(request.login):
             await service.barrier()  # This node may not have applied the login yet.
@@ -425,8 +438,8 @@ def _hold_bytes(pool: Pool, request: Request, size_bytes: int) -> AbstractContex
     return pool.reserve(request.owner, _quotas(request, share, share, share), min(size_bytes, share))
 
 
-async def _send_small(request: Request, body: bytes) -> web.StreamResponse:
-    response = web.Response(body=body, headers=_JSON_HEADERS)
+async def _send_small(request: Request, body: bytes, headers: dict[str, str]) -> web.StreamResponse:
+    response = web.Response(body=body, headers=headers)
     await response.prepare(request.http_request)
     await response.write_eof()
     return response

@@ -10,6 +10,7 @@ A mistyped address or a node that never starts therefore leaves nothing in the m
 from __future__ import annotations
 
 import asyncio
+import hmac
 import logging
 import ssl
 from collections.abc import Sequence
@@ -64,6 +65,9 @@ class NodeAuthority:
         self.names = list(names)
         self._cluster_id = cluster_id
         self.consensus = consensus
+        # The keys that sign tokens rotate weekly, so a backup may lack them. The TLS key survives renewals.
+        tls_key = certificates.key_pem(certificates.load_key(folder.key))
+        self.position_key = hmac.digest(tls_key, b"trimaran position", "sha256")
         self.reload()
 
     def reload(self) -> None:

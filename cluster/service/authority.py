@@ -45,6 +45,8 @@ class Authority(Protocol):
     ca_pem: str
     # The additional host names under which clients reach this node.
     names: list[str]
+    # The secret with which this node signs its positions. It lasts as long as the node's TLS key.
+    position_key: bytes
 
     def new_cas(self) -> list[str]:
         """Return the hex SHA-256 key fingerprint of each CA from the rotations that this node took part in."""

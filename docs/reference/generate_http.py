@@ -56,6 +56,11 @@ an evicted request that changes a password or removes a device, member, invite o
 **Reads** accept `consistency=linearizable` (the default) or `stale`, and `min_revision`. Reads within a group are always
 linearizable, because they depend on the caller's current membership.
 
+**Positions.** A response to a device that is logged in has a `Trimaran-Position` header, and an event stream has comments that
+start with `position`. A client may send the latest value in the same header. If the trackers have lost that revision, they
+[begin an era](../decisions/tracker-rollback.md) or respond with `rolled-back`. The second number in the value is the lowest stamp
+of a new version.
+
 **Lists** are [paginated](#page), with at most 2,000 rows and about 1 MiB per page. While `next` is not empty, send it as `cursor`
 to any node. The pages are not a snapshot, but include every row that existed throughout. To keep a list current, watch from the
 revision of its first page.

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from cluster.client.client import TrackerClient
+from cluster.client.latest_position import LatestPosition
 from peer.errors import not_signed_in_error
 from peer.home.home import Home, discovered_trackers
 from peer.home.identity import SignIn, load_sign_in
@@ -59,7 +60,7 @@ async def signed_in(options: HomeOptions) -> AsyncIterator[Account]:
     sign_in = stored_sign_in(options)
     database = await asyncio.to_thread(StateDatabase, Home(options.home_folder).state_file)
     try:
-        async with tracker_client(options) as client:
+        async with tracker_client(options, position=database.tracker_position) as client:
             trackers = client.with_login(load_login(options.home_folder))
             yield Account(sign_in.user, trackers, options.ca_file, PendingWrites(database))
     finally:
@@ -68,11 +69,12 @@ async def signed_in(options: HomeOptions) -> AsyncIterator[Account]:
 
 @asynccontextmanager
 async def tracker_client(
-    options: HomeOptions, *, certificate: tuple[Path, Path] | None = None
+    options: HomeOptions, *, certificate: tuple[Path, Path] | None = None, position: str = ""
 ) -> AsyncIterator[TrackerClient]:
     """Yield a tracker client without a login.
 
     `certificate` is the certificate file and key file of an operator, who administers the cluster itself.
+    `position` is the latest position of the trackers that the home has saved.
     """
     settings = peer_settings(options)
     async with TrackerClient(
@@ -80,5 +82,6 @@ async def tracker_client(
         ca=settings.ca,
         client_certificate=certificate,
         discovered=discovered_trackers(settings.home, settings.trackers),
+        position=LatestPosition(position),
     ) as client:
         yield client

@@ -17,6 +17,7 @@ from cluster.api.logins import Login, new_login
 from cluster.api.types import StatusResponse
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
+from cluster.client.latest_position import LatestPosition
 from peer.errors import (
     is_unreachable_or_unknown,
     not_signed_in_error,
@@ -85,6 +86,9 @@ class AccountSession:
                     ca=self._settings.ca,
                     discovered=discovered_trackers(self._home.folder, self._settings.trackers),
                     on_discovered=self._save_trackers,
+                    position=LatestPosition(
+                        self.database.tracker_position, self.database.note_tracker_position
+                    ),
                 )
             if self.identity.sign_in is not None and is_key_user(self.identity.sign_in.user):
                 # Try the trackers in random order, because all devices of a fleet have the same list.

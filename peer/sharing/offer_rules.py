@@ -44,19 +44,27 @@ def next_state(
         return OfferState.LISTED
     newest = held.newest
     if held.era != view.era:
-        # The trackers were restored from a snapshot. If they list a child of this version, or a later version
-        # from the same era, the snapshot included this version, so it was withdrawn or pruned, not lost.
-        last_restored_id = next((version.parent_id for version in history if version.era > newest.era), 0)
-        was_in_snapshot = newest.version_id == last_restored_id or any(
-            version.era == newest.era and version.version_id > newest.version_id for version in history
-        )
-        if was_in_snapshot:
+        # The trackers have lost their latest changes. If those came after this version, it was withdrawn or pruned.
+        if any(_was_published_after(version, newest) for version in history):
             return None
         return OfferState.REMOVED if held.state is OfferState.REMOVED else OfferState.ORPHANED
     known_revision = max(view.revision, history[-1].modified_revision if history else 0)
     if newest.version_id > known_revision:
         return held.state  # The view is older than this version, so its absence means nothing.
     return None if history else OfferState.REMOVED
+
+
+def _was_published_after(version: t.FileView, earlier: t.FileView) -> bool:
+    """Return whether the trackers provably knew of `earlier` when they accepted `version`.
+
+    A higher id proves nothing across timelines, because trackers that have gone back in time accept versions before
+    they learn of it. A version of a later era may include a lost one, because a device has merged it.
+    """
+    if version.parent_id == earlier.version_id:
+        return True
+    if version.era != earlier.era or version.version_id <= earlier.version_id:
+        return False
+    return version.timeline == earlier.timeline or version.includes(earlier)
 
 
 def is_still_listed(held: OfferedManifest, listed: Sequence[t.FileView]) -> bool:

@@ -29,7 +29,6 @@ from peer.home.records import GroupKey
 from peer.home.saved_setting import SavedSetting, write_rate_pause
 from peer.home.state_db import StateDatabase
 from peer.tracker.retries import retry_seconds
-from state_machine.recovery import REVISIONS_AHEAD
 
 log = logging.getLogger("trimaran.peer.trackers")
 
@@ -91,10 +90,6 @@ class GroupView:
 
     def apply(self, change: ShareChange) -> None:
         """Apply a change. If the view already has a later state of the share, the head stays."""
-        if self.is_loaded and not change.is_event and change.revision > self.revision + REVISIONS_AHEAD // 2:
-            # The trackers were restored, and the watch is about to list the new era. In this one, what they have lost
-            # would look deleted or withdrawn.
-            return
         share_id, history = change.share_id, self.history(change.share_id)
         if change.revision > max(self.revision, self._ahead.get(share_id, 0)):
             self._ahead[share_id] = change.revision
@@ -260,6 +255,20 @@ class GroupViews:
         """Apply the head of a share from a response. Never pass an earlier version."""
         self.apply_change(key, ShareChange(head.file_id, head.modified_revision, head))
 
+    def timeline(self, key: GroupKey) -> int:
+        """Return the timeline for the next version in a group, as `next_lineage` takes it.
+
+        While the view is of an earlier era, the result is one for which the trackers reject the version.
+        """
+        return 0 if self._awaits_new_era(self.get(key)) else self._client.position.timeline
+
+    def _awaits_new_era(self, view: GroupView) -> bool:
+        """Whether the trackers have begun an era that the watch has yet to list.
+
+        Their responses must not be applied until then, because what they have lost would look deleted or withdrawn.
+        """
+        return view.is_loaded and view.revision < self._client.position.era_revision
+
     async def refresh(self, key: GroupKey, name: str) -> t.FileView | None:
         """Read a share from the trackers, apply it, and return its head, or None if no share has the name.
 
@@ -312,7 +321,7 @@ class GroupViews:
 
     def apply_change(self, key: GroupKey, change: ShareChange) -> None:
         view = self.get(key)
-        if view.lost_reason:
+        if view.lost_reason or (not change.is_event and self._awaits_new_era(view)):
             return
         view.apply(change)
         if change.is_event and (load := self._loads.get(key, {}).get(change.share_id)) is not None:
@@ -406,6 +415,8 @@ class GroupViews:
         """Fetch a history once, and replay the events that arrive meanwhile. Raises `TrackerError`."""
         events.clear()
         change, versions = await self._read_by_id(view.shares[share_id])
+        if self._awaits_new_era(view):
+            return
         view.apply(change)
         if share_id not in view.shares or not versions:
             return

@@ -5,6 +5,7 @@
                       latest version as NAME@N, and `is_key` is true if an access key is logged in.
     file/GROUP/NAME   A file as `client.files.shares` returns it, with `may_replace` and `may_manage`.
     trackers          The nodes and whether they have a quorum, or `error` while none is reachable.
+    rollback          The `warning` after the trackers have gone back in time, or None.
     account           The logged-in user. `as_of` is present while the groups come from the offline cache.
 
 This is the list-and-watch pattern: an event from `groups.watch` names a group or file, which is then read
@@ -31,7 +32,7 @@ from cluster.api import types as t
 from cluster.api.network.backoff import backoff_seconds
 from cluster.api.tasks import AsyncCallback
 from peer.rpc import offline
-from peer.rpc.admin import accounts, daemon, groups, members
+from peer.rpc.admin import accounts, daemon, groups, members, rollback
 from peer.rpc.host import Host
 from peer.rpc.shares import files
 from peer.rpc.shares.permissions import Describe, with_permissions
@@ -74,6 +75,7 @@ class GroupDocuments:
                 lambda: groups.watch(self._host, self._queue_change),
                 self._read_changes,
                 self._read_status,
+                self._read_rollback_warning,
                 self._schedule_refresh,
             ):
                 tasks.create_task(self._repeat(work))
@@ -207,6 +209,10 @@ class GroupDocuments:
             "trackers", msgspec.to_builtins(msgspec.convert(status, Trackers, from_attributes=True))
         )
         await asyncio.sleep(STATUS_SECONDS)
+
+    async def _read_rollback_warning(self) -> None:
+        self._store.put("rollback", {"warning": await rollback.rollback_warning(self._host)})
+        await asyncio.sleep(REFRESH_SECONDS)
 
 
 _random = random.Random()  # noqa: S311 - jitter

@@ -1,7 +1,6 @@
 """Commands that operators send, or that the nodes propose themselves.
 
-Except for `RevokeOperator`, these commands have no route and no actor: the proposing node has already
-authorized them.
+These commands have no actor, because the proposing node has already authorized them. Most have no route either.
 """
 
 from __future__ import annotations
@@ -9,6 +8,7 @@ from __future__ import annotations
 from typing import Final
 
 from state_machine.limits import PARTITIONS
+from state_machine.schema.fields import Number
 from state_machine.schema.operations import Access, Done, Operation, Route
 from state_machine.schema.timestamps import Milliseconds
 
@@ -117,3 +117,23 @@ class RaiseClusterVersion(Command, tag="cluster_version.raise"):
     """Raise the cluster version. The leader proposes this command once every node supports the new version."""
 
     cluster_version: int
+
+
+class BeginTimeline(Command, tag="timeline.begin"):
+    """Begin a timeline. A node proposes this command after each start, before any other."""
+
+    start_id: int  # A random positive number that identifies the start.
+    at_ms: Milliseconds
+
+
+class RecoverFromRollback(Command, tag="era.recover"):
+    """Begin an era, because a device has proved that the cluster once had a revision which it now lacks."""
+
+    lost_revision: Number
+    at_ms: Milliseconds
+    token_expiry_ms: Milliseconds  # Unlike in other commands, this covers the longest lifetime of any group.
+
+
+@Route("PUT", "/v1/cluster/access", Access.OPERATOR, retry="safe")
+class ConfirmAccess(Command, Operation[Done], tag="era.confirm_access"):
+    """Confirm that the access list is correct, which ends the warning after a rollback."""

@@ -6,27 +6,25 @@ See Almeida, Shoker and Baquero, "Delta State Replicated Data Types" (2018), in 
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Annotated, Final
+from typing import Annotated
 
 from msgspec import Meta, Struct
+from msgspec.structs import replace
 
 from state_machine.schema.fields import NonNegativeInt64
 
 Stamp = NonNegativeInt64
-
-# The stamps of an era start at the era times this factor. Successive eras differ by at least a million, and two
-# restores of the same snapshot by the seconds between them, so the stamps of lost versions are not used again.
-STAMPS_PER_ERA: Final = 1_000_000
 
 
 class Lineage(Struct, frozen=True, gc=False):
     """The versions of a file whose changes a version includes, identified by their stamps.
 
     Stamps count the versions of a file. Unlike a version id, a stamp is known before its version is published,
-    and unlike a version number, it survives a rename.
+    and unlike a version number, it survives a rename. In each timeline, the count continues from the timeline's first
+    revision, so the stamps of versions that the trackers have lost are not used again.
 
-    - `ranges`: ascending, inclusive ranges of stamps, which end with the version's own stamp. There is only one
-      range, unless versions were skipped or the cluster was restored from a snapshot.
+    - `ranges`: ascending, inclusive ranges of stamps, which end with the version's own stamp. A gap between two
+      ranges stands for skipped versions, or for a change of timeline, in which versions may have been lost.
     - `revert_stamp`: the stamp of the newest included revert, or 0.
     """
 
@@ -40,13 +38,20 @@ class Lineage(Struct, frozen=True, gc=False):
     def __contains__(self, stamp: int) -> bool:
         return any(first <= stamp <= last for first, last in self.ranges)
 
+    def without(self, first: int, last: int) -> Lineage:
+        """Return this lineage without the stamps from `first` to `last`, which must precede its own stamp."""
+        below = [(start, min(end, first - 1)) for start, end in self.ranges if start < first]
+        above = [(max(start, last + 1), end) for start, end in self.ranges if end > last]
+        return replace(self, ranges=(*below, *above))
 
-def next_lineage(era: int, head: Lineage | None, sources: Iterable[Lineage]) -> Lineage:
-    """Return the lineage of the version that replaces `head` in `era`, and includes the changes of `sources`.
 
-    `head` is None for the first version of a file. Stamps after that of the new version are left out.
+def next_lineage(timeline: int, head: Lineage | None, sources: Iterable[Lineage]) -> Lineage:
+    """Return the lineage of the version that replaces `head`, and includes the changes of `sources`.
+
+    `timeline` is the first revision of the current timeline. `head` is None for the first version of a file. Stamps
+    after that of the new version are left out.
     """
-    stamp = max(era * STAMPS_PER_ERA, head.stamp + 1 if head else 0)
+    stamp = max(timeline, head.stamp + 1 if head else 0)
     spans, revert_stamp = {(stamp, stamp)}, 0
     for source in sources:
         spans.update(span for span in source.ranges if span[0] <= span[1] <= stamp)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import secrets
 from collections.abc import AsyncIterator, Mapping
 from dataclasses import dataclass, field
 from hashlib import sha256
@@ -21,6 +22,8 @@ from cluster.http.server import make_runner
 from cluster.node.join import NodeAuthority
 from cluster.service.service import Service
 from cluster.service.settings import ServiceSettings
+from state_machine import codec
+from state_machine.commands import BeginTimeline, ClaimTracker
 from state_machine.machine import StateMachine
 from state_machine.recovery import begin_new_cluster
 from testkit.logins import make_login, peer_key
@@ -147,11 +150,25 @@ class Trackers:
             loader.feed(snapshot)
             loader.finish()
             keys = list(node.machine.state.signing_keys.items())
-            begin_new_cluster(node.machine.state, node.consensus.node_id, now_ms)
+            begin_new_cluster(node.machine.state, node.consensus.node_id, now_ms=now_ms, tokens_end_ms=now_ms)
             # Unlike in a real restore, the same nodes keep running, so they keep their signing keys.
             for key_id, key in keys:
                 node.machine.state.signing_keys.put(key_id, key)
             node.service.on_snapshot_restored()
+
+    def roll_back(self, snapshot: bytes, *, home_of: str = "") -> None:
+        """Reset all nodes as if they had restarted with the data directories that they had at `snapshot`.
+
+        With `home_of`, they run in that user's home from now on, which closes the registration.
+        """
+        start = codec.encode(BeginTimeline(1 + secrets.randbits(62), self.nodes[0].service.wall_ms()))
+        for node in self.nodes:
+            loader = node.machine.loader()
+            loader.feed(snapshot)
+            loader.finish()
+            node.machine.apply([start])
+            if home_of:
+                node.service.claim = ClaimTracker(node.consensus.node_id, home_of, False, None)
 
     async def user(self, name: str, *, node: int = 0) -> Login:
         """Register a user, and log in as the peer `peer_id(name)`."""

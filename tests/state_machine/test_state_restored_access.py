@@ -31,7 +31,7 @@ def test_any_entries_can_be_revoked_in_any_order(data: st.DataObject) -> None:
     }
     revoked = data.draw(st.lists(st.sampled_from(entries)))
     revoke_access(world.state, revoked, 50)
-    begin_new_cluster(world.state, "n1", 99)
+    begin_new_cluster(world.state, "n1", now_ms=99, tokens_end_ms=99)
     assert set(list_access(world.state)) <= set(entries) - set(revoked)
     assert derived(world.state) == derived(copy_of(world.machine).state)
 
@@ -39,7 +39,7 @@ def test_any_entries_can_be_revoked_in_any_order(data: st.DataObject) -> None:
 def test_a_group_invite_does_not_survive_a_restore() -> None:
     state, invite = World().state, Invite("b" * 64, GroupGrant("g"), "ann", 1, 99, 1)
     state.invites.put(invite.scope, invite.secret_hash, invite)
-    begin_new_cluster(state, "n1", 99)
+    begin_new_cluster(state, "n1", now_ms=99, tokens_end_ms=99)
     assert not state.all_invites("group")
 
 
@@ -54,5 +54,5 @@ def test_revoking_a_users_only_device_revokes_the_account_password() -> None:
 def test_no_signing_key_survives_a_restore() -> None:
     world = World()
     world.ok(c.PutSigningKey("n9-key", "n9", bytes(32), 1))
-    begin_new_cluster(world.state, "n1", 99)
+    begin_new_cluster(world.state, "n1", now_ms=99, tokens_end_ms=99)
     assert not len(world.state.signing_keys)

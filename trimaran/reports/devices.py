@@ -125,6 +125,9 @@ class Status(FrozenStruct):
     history_budget_bytes: int = 0
     trackers: TrackerCount | None
     trackers_health: str  # Describes the quorum, and the effect of another failure.
+    rollback_warning: str | None = (
+        None  # Set if the trackers have gone back in time, until that is dealt with.
+    )
     requests: list[PendingRequest]
     # Covers your first 50 groups, except where you are a reader or use an access key.
     redundancy: list[RedundancyStatus] = []

@@ -133,3 +133,12 @@ class ExportUser(Operation[UserExportResponse]):
 @Route("GET", "/v1/cluster/groups", Access.OPERATOR)
 class ListAllGroups(Operation[GroupsResponse]):
     """List all groups, as an operator."""
+
+
+class AccessResponse(Page):
+    entries: list[str]  # Sorted. The format is that of `tracker restore --revoke`, such as "member:crew/ben".
+
+
+@Route("GET", "/v1/cluster/access", Access.OPERATOR)
+class ListAccess(Operation[AccessResponse]):
+    """List the users, devices, memberships, access keys and operators that have access."""

@@ -33,8 +33,11 @@ class LogOut(Operation[Done]):
 
 
 class WhoamiResponse(ApiResponse):
+    """`unconfirmed_rollback_at` is when a rollback began this era, until an operator has confirmed the access list."""
+
     user: str
     has_password: bool
+    unconfirmed_rollback_at: str | None = None
 
 
 @Route("GET", "/v1/logins/current", allows_keys=True)

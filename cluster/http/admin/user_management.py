@@ -14,7 +14,7 @@ from cluster.http.handlers import handler
 from cluster.http.pagination import Key, cursor_key, name_range, paginate
 from cluster.service.request import Request
 from cluster.service.service import Service
-from state_machine import queries
+from state_machine import queries, restored_access
 from state_machine.commands import ChangePassword
 from state_machine.errors import Error, RuleError
 from state_machine.limits import Quota
@@ -91,3 +91,10 @@ async def show_quotas(service: Service, request: Request, _: t.ShowQuotas) -> t.
     state = service.state
     quotas = {name: state.quota(name) for name in get_args(Quota)}
     return t.QuotasResponse(quotas=quotas, registration=state.registration)
+
+
+@handler
+async def list_access(service: Service, request: Request, _: t.ListAccess) -> t.AccessResponse:
+    names = restored_access.list_access(service.state)
+    entries, cursor = paginate(service, request, names, key=lambda name: (0, name), view=lambda name: name)
+    return t.AccessResponse(entries=entries, next=cursor)

@@ -22,6 +22,7 @@ from state_machine.commands import (
     RegisterUser,
     ResumeLogin,
 )
+from state_machine.schema.timestamps import rfc3339
 from state_machine.state.idempotency_cache import request_key
 from state_machine.state.rows import NO_PASSWORD
 
@@ -133,8 +134,11 @@ async def log_out(service: Service, request: Request, _: t.LogOut) -> t.Done:
 
 @handler
 async def whoami(service: Service, request: Request, _: t.Whoami) -> t.WhoamiResponse:
+    rollback_ms = service.state.timelines.unconfirmed_rollback_ms
     return t.WhoamiResponse(
-        user=request.user, has_password=bool(queries.password_hash(service.state, request.user))
+        user=request.user,
+        has_password=bool(queries.password_hash(service.state, request.user)),
+        unconfirmed_rollback_at=rfc3339(rollback_ms) if rollback_ms else None,
     )
 
 

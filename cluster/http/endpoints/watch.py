@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -17,6 +17,7 @@ from aiohttp import web
 from cluster.api import problems as kinds
 from cluster.api import types as t
 from cluster.api.network.abort import abort
+from cluster.api.positions import POSITION_COMMENT
 from cluster.http.handlers import handler
 from cluster.service.problems import ProblemError
 from cluster.service.rate_limits import SLICE_BYTES
@@ -34,11 +35,14 @@ class StreamSink:
     """The hub's `Sink` for one HTTP connection.
 
     If nothing is queued, a small event is written directly to the transport, without waking a task. All other
-    data is queued, and `send_until_end` sends it in chunks.
+    data is queued, and `send_until_end` sends it in chunks. Whenever the result of `position` has changed, a comment
+    with it precedes the next event.
     """
 
-    def __init__(self, transport: asyncio.Transport) -> None:
+    def __init__(self, transport: asyncio.Transport, position: Callable[[], str]) -> None:
         self._transport = transport
+        self._position = position
+        self._sent_position = ""
         # The queue starts with the SSE reconnection delay, which also keeps events from overtaking the
         # headers.
         self._queue = bytearray(b"retry: 500\n\n")
@@ -65,6 +69,9 @@ class StreamSink:
         """Send or queue bytes without blocking. The hub limits the queue through `queued_bytes`."""
         if self.is_closed():
             return
+        if (position := self._position()) != self._sent_position:
+            self._sent_position = position
+            data = f": {POSITION_COMMENT}{position}\n".encode() + data
         if self.queued_bytes() or len(data) > SLICE_BYTES:
             self._queue += data
             self._wakeup.set()
@@ -103,7 +110,7 @@ async def watch(service: Service, request: Request, args: t.Watch) -> web.Stream
         raise _history_gone(service, since)
     if request.http_request.transport is None:
         raise ConnectionResetError("the client has disconnected")
-    sink = StreamSink(request.http_request.transport)
+    sink = StreamSink(request.http_request.transport, service.rollback.position)
     try:
         service.check_login(request)
         watcher = service.hub.add(request.login, prefixes, sink, since)

@@ -171,7 +171,7 @@ async def _bootstrap(
     token_seconds = max(settings.token_seconds, TOKEN_LIFETIME_SECONDS_MAX)
     tokens_end_ms = round(unix_ms() + (token_seconds + settings.skew_seconds) * 1000)
     # The revocation of the old cluster's tokens is kept until `tokens_end_ms`, when all of them have expired.
-    begin_new_cluster(state.machine.state, config.node_id, tokens_end_ms)
+    begin_new_cluster(state.machine.state, config.node_id, now_ms=unix_ms(), tokens_end_ms=tokens_end_ms)
     # The node must not publish the old cluster's signing keys again.
     shutil.rmtree(config.data_dir / KEYS_FOLDER, ignore_errors=True)
     try:

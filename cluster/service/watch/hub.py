@@ -64,7 +64,7 @@ CATCH_UP_SECONDS: Final = 0.2  # The interval between calls of `catch_up` when t
 _IMMEDIATE_DELIVERIES_MAX: Final = 2_000
 # Events per watcher in one call of `catch_up`. This many file events take about 50 kB, which a revocation may
 # have to wait for.
-_BATCH_EVENTS_MAX: Final = 70
+_BATCH_EVENTS_MAX: Final = 66
 # One unit of work is checking one event for one watcher, which takes a few microseconds.
 _STEP_WORK_MAX: Final = 20_000  # The work for all watchers together between two yields to the event loop.
 _WRITE_WORK: Final = 10  # The fixed cost of one write.
@@ -158,6 +158,9 @@ class WatchHub:
 
     def publish(self, change: Change) -> None:
         """Record and deliver the events of a new revision."""
+        if self._history.floor < self._machine.state.timelines.era_revision:
+            self.reset_history()  # No event describes a new era, so every client must list its resources again.
+            return
         try:
             if events := tuple(filter(self.swarm_rate.admits, change.events)):
                 change = Change(change.revision, events)

@@ -296,20 +296,27 @@ async def _publish_edit(
     if not is_seeded_by_replica and not any(version.is_automatic for version in history):
         await _collect(engine, head, {entry.file_hash for entry in manifest.files})
     key = engine.agent.credentials.require_group(head.group)
-    lineage = next_lineage(engine.agent.views.get(key).era, head.lineage, [head.lineage])
-    manifest = await asyncio.to_thread(manifest.stamped, parent, lineage.stamp)
-    published = await publish_manifest(
-        engine.agent,
-        engine.store,
-        engine.offers,
-        key,
-        head.name,
-        manifest,
-        parent_id=head.version_id,
-        message=message,
-        lineage=lineage,
-    )
-    await engine.offers.offer(key, published, manifest)
+    while True:
+        lineage = next_lineage(engine.agent.views.timeline(key), head.lineage, [head.lineage])
+        stamped = await asyncio.to_thread(manifest.stamped, parent, lineage.stamp)
+        try:
+            published = await publish_manifest(
+                engine.agent,
+                engine.store,
+                engine.offers,
+                key,
+                head.name,
+                stamped,
+                parent_id=head.version_id,
+                message=message,
+                lineage=lineage,
+            )
+            break
+        except TrimaranError as error:
+            # If a tracker has restarted meanwhile, the version only needs a stamp of the new timeline.
+            if error.code != "conflict" or lineage.stamp >= engine.agent.views.timeline(key):
+                raise
+    await engine.offers.offer(key, published, stamped)
     await engine.offers.flush()
     return published
 

@@ -72,7 +72,7 @@ class ChangePublisher:
         parent = lineage = None
         if head is not None and (base := copy.base) is not None:
             parent = await self._downloads.manifest_of(base)
-            lineage = next_lineage(situation.view.era, head.lineage, [base.lineage])
+            lineage = next_lineage(self._sender.timeline(live), head.lineage, [base.lineage])
         busy = _busy_paths(live, folder, parent)
         delays = next_version.Delays(
             unavailable_content=live.unavailable_content,

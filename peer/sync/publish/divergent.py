@@ -46,7 +46,7 @@ class DivergentVersions:
             for version in versions
         ]
         lineage = next_lineage(
-            situation.view.era, head.lineage if head else None, [ours.lineage, theirs.lineage]
+            self._sender.timeline(live), head.lineage if head else None, [ours.lineage, theirs.lineage]
         )
         is_lost = not situation.is_listed(versions[0]) and versions[0].era != situation.view.era
         # Pruning marks files like a withdrawal does, so the marks count only if there may have been a withdrawal. Even

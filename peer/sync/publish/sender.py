@@ -53,6 +53,14 @@ class VersionSender:
     def __post_init__(self) -> None:
         self._retention = Retention(self._store.manifest)
 
+    def timeline(self, live: LiveCopy) -> int:
+        """Return the timeline for a working copy's next version, as `next_lineage` takes it."""
+        return self._agent.views.timeline(live.copy.group)
+
+    def is_of_earlier_timeline(self, live: LiveCopy, pending: PendingPublish) -> bool:
+        """Return whether a timeline has begun since a version was prepared, so that it needs another stamp."""
+        return pending.lineage is not None and pending.lineage.stamp < self.timeline(live)
+
     async def send_version(self, live: LiveCopy, manifest: Manifest, pending: PendingPublish) -> t.FileView:
         """Save `pending`, and publish it. It stays saved unless the outcome is known."""
         copy = live.copy
@@ -78,11 +86,13 @@ class VersionSender:
     async def try_send_version(
         self, live: LiveCopy, manifest: Manifest, pending: PendingPublish
     ) -> t.FileView | None:
-        """Call `send_version`, but return None if the share has changed. The planner then starts over."""
+        """Call `send_version`, but return None if the share or the timeline has changed. The planner then starts over."""
         try:
             return await self.send_version(live, manifest, pending)
         except TrimaranError as error:
             if error.code in ("conflict", "not-found") and await self._has_head_moved(live, pending):
+                return None
+            if error.code == "conflict" and self.is_of_earlier_timeline(live, pending):
                 return None
             head = live.head
             expected = live.copy.name, pending.withdrawn_revision

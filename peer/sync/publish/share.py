@@ -140,7 +140,7 @@ class SharePublisher:
             sources = [head.lineage]
             if request.replace and copy.base is not None and copy.share_id == head.file_id:
                 sources.append(copy.base.lineage)
-            lineage = next_lineage(live.view.era, head.lineage, sources)
+            lineage = next_lineage(self._sender.timeline(live), head.lineage, sources)
             unseen = await self._replace_guard.unseen_versions(copy, head) if request.replace else []
             manifest = await self._replace_guard.check_against_head(live, request, head, unseen, manifest)
             if manifest.id != head.manifest_id:
@@ -166,7 +166,10 @@ class SharePublisher:
             version = await self._sender.send_version(live, manifest, pending)
         except (TrimaranError, OSError) as error:
             copy.is_source = was_source or copy.pending is not None
-            is_name_taken = isinstance(error, TrimaranError) and error.code == "conflict" and not parent_id
+            is_conflict = isinstance(error, TrimaranError) and error.code == "conflict"
+            if is_conflict and self._sender.is_of_earlier_timeline(live, pending):
+                return await self._share(live, request)  # A tracker has restarted meanwhile.
+            is_name_taken = is_conflict and not parent_id
             if (
                 is_name_taken
                 and head is not None

@@ -61,6 +61,8 @@ def file_view(state: State, group: str, name: str, row: File) -> FileView:
         is_automatic=row.is_automatic,
         lineage=row.lineage,
         prior_withdrawal=row.prior_withdrawal,
+        timeline=row.timeline,
+        linear_since=row.linear_since,
         editors=row.editors,
         withdrawn_revision=row.withdrawn_revision,
         modified_revision=row.modified_revision,

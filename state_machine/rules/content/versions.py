@@ -20,7 +20,7 @@ from state_machine.schema.names import message_error
 from state_machine.state.rows import File, Member, swarm_key
 from state_machine.state.state import State
 
-from . import files, history
+from . import files, history, lineage_gaps
 
 
 @rule
@@ -32,11 +32,11 @@ def publish_version(state: State, command: PublishVersion, draft: Draft) -> Any:
     _check_message(command.message)
     before = state.files.get(group, name)
     new = files.new_file(command, draft.revision)
-    era = state.groups[group].restored_floor
+    timeline = state.timelines.current
     head = before.lineage if before else None
-    successor = next_lineage(era, head, [head] if head else [])
+    successor = next_lineage(timeline, head, [head] if head else [])
     claimed = command.lineage or successor
-    includes_more = claimed != successor and next_lineage(era, head, [successor, claimed]) != successor
+    includes_more = claimed != successor and next_lineage(timeline, head, [successor, claimed]) != successor
     if before is not None and _is_duplicate(new, before) and not includes_more:
         return {"file": files.file_document(state, group, name, before)}
     if before is not None:
@@ -51,14 +51,15 @@ def publish_version(state: State, command: PublishVersion, draft: Draft) -> Any:
     if actor.is_key and includes_more:
         # A restore of the cluster makes revoked keys valid again, and a false claim makes peers discard lost work.
         listed = (version.lineage for version in state.history(group, name))
-        claimed = _intersection(claimed, next_lineage(era, head, listed))
-    new = replace(new, lineage=successor if claimed == successor else next_lineage(era, head, [claimed]))
+        claimed = _intersection(claimed, next_lineage(timeline, head, listed))
+    new = replace(new, lineage=successor if claimed == successor else next_lineage(timeline, head, [claimed]))
     return {"file": _add_version(state, draft, group, name, new, actor, command.redundant_stamps)}
 
 
 def _intersection(claimed: Lineage, known: Lineage) -> Lineage:
     """Return the part of `claimed` that is in `known`. `next_lineage` removes the empty ranges of the result."""
-    pairs = product(claimed.ranges, known.ranges[-limits.LINEAGE_RANGES_MAX :])
+    ranges_max = limits.LINEAGE_RANGES_MAX + limits.LINEAGE_TIMELINE_GAPS_MAX
+    pairs = product(claimed.ranges, known.ranges[-ranges_max:])
     return replace(claimed, ranges=tuple((max(one[0], two[0]), min(one[1], two[1])) for one, two in pairs))
 
 
@@ -108,6 +109,14 @@ def _is_maintainer(file: File, user: str, member: Member) -> bool:
     return files.is_owner_or_admin(file, user, member) or member.is_key
 
 
+def _linear_since(lineage: Lineage, head: File | None) -> int:
+    """Return the `linear_since` of the version with this lineage, which replaces `head`."""
+    if head is None:
+        return 0
+    successor = next_lineage(lineage.stamp, head.lineage, [head.lineage])
+    return head.linear_since if lineage.ranges == successor.ranges else lineage.stamp
+
+
 def _add_version(
     state: State,
     draft: Draft,
@@ -119,16 +128,15 @@ def _add_version(
 ) -> dict[str, Any]:
     """Make `new` the current version, and return its view. Raises `RuleError` if the history is full."""
     before = state.files.get(group, name)
-    era = state.groups[group].restored_floor
-    new = replace(new, number=history.last_version_number(state, group, name) + 1, era=era)
-    if len(new.lineage.ranges) > limits.LINEAGE_RANGES_MAX and (
-        before is None or len(new.lineage.ranges) > len(before.lineage.ranges) + (before.era != era)
-    ):
-        # Closing a gap discards the changes in it, so only a person may do that. Forged gaps must not block a repair.
-        if new.is_automatic or actor.is_key:
-            raise RuleError(Error.TOO_MANY_SKIPS, name=name)
-        closed = new.lineage.ranges[0][0], new.lineage.stamp
-        new = replace(new, lineage=replace(new.lineage, ranges=(closed,)))
+    new = replace(
+        new,
+        number=history.last_version_number(state, group, name) + 1,
+        era=state.groups[group].restored_floor,
+        timeline=state.timelines.current,
+        linear_since=_linear_since(new.lineage, before),
+    )
+    is_by_person = not (new.is_automatic or actor.is_key)
+    new = replace(new, lineage=lineage_gaps.bounded(state, group, name, new, is_by_person=is_by_person))
     if before is None:
         history.mark_name_used(state, group, name)
         view = files.put_current_version(state, group, name, new)
@@ -183,8 +191,7 @@ def revert_file(state: State, command: RevertFile, draft: Draft) -> Any:
     ):
         raise RuleError(Error.VERSION_UNAVAILABLE, group=group, name=name, version=version.number)
 
-    era = state.groups[group].restored_floor
-    lineage = next_lineage(era, current.lineage, [current.lineage, version.lineage])
+    lineage = next_lineage(state.timelines.current, current.lineage, [current.lineage, version.lineage])
     new = replace(
         version,
         shared_by=command.actor,

@@ -192,7 +192,7 @@ async def test_invalid_http_gets_a_400_without_a_traceback(trackers: Trackers, r
         ("/v1/groups?min_revision=x", 400),
         ("/v1/groups?min_revision=" + "9" * 40, 400),
         ("/v1/groups?consistency=whatever", 400),
-        ("/v1/groups?min_revision=123456789", 503),
+        ("/v1/groups?min_revision=" + "9" * 17, 503),
         ("/v1/watch?prefix=x", 400),
         ("/v1/watch?since=x", 400),
         ("/v1/watch?" + "&".join(["prefix=/a"] * 300), 400),

@@ -21,7 +21,7 @@ class TornDown(asyncio.Transport):
 
 
 async def test_an_aborted_connection_ignores_writes() -> None:
-    sink = StreamSink(TornDown())
+    sink = StreamSink(TornDown(), position=lambda: "")
     sink.write(b"event")
     assert sink.queued_bytes() == 0
     assert sink.is_closed()

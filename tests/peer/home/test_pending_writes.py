@@ -88,13 +88,13 @@ async def test_a_repeated_command_gets_the_original_response(
     is_applied, is_abandoned = asyncio.Event(), asyncio.Event()
     send = dispatcher._send_small
 
-    async def withhold_response(request: Request, body: bytes) -> web.StreamResponse:
+    async def withhold_response(request: Request, body: bytes, headers: dict[str, str]) -> web.StreamResponse:
         if request.request_id and not is_abandoned.is_set():
             is_applied.set()
             # The daemon outlives the command, and closes this connection when it notices that the command is gone.
             await until(lambda: request.http_request.transport is None)
             is_abandoned.set()
-        return await send(request, body)
+        return await send(request, body, headers)
 
     monkeypatch.setattr(dispatcher, "_send_small", withhold_response)
     first = command(home, devices.trackers[0].url, *argv)

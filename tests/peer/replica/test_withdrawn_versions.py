@@ -59,8 +59,9 @@ def publish_automatically(monkeypatch: pytest.MonkeyPatch) -> None:
     async def publish_as_watch(
         client: TrackerClient, version: PublishVersion, **options: Any
     ) -> t.FileResponse:
+        stamps = range(client.position.timeline, client.position.timeline + 100)
         return await publish(
-            client, replace(version, is_automatic=True, redundant_stamps=tuple(range(100))), **options
+            client, replace(version, is_automatic=True, redundant_stamps=tuple(stamps)), **options
         )
 
     monkeypatch.setattr(TrackerClient, "publish_file", publish_as_watch)

@@ -13,7 +13,7 @@ from peer.manifest import FileEntry, LinkEntry, Manifest
 from state_machine.schema.lineage import Lineage
 from testkit.files import arrives, read, write
 from testkit.peers.devices import Devices
-from testkit.peers.fake_seeder import fake_seeder
+from testkit.peers.fake_seeder import FakeSeeder, fake_seeder
 from testkit.peers.manifests import Forged, decode_manifest
 from testkit.peers.raw_member import raw_member
 from testkit.waiting import eventually, until
@@ -205,6 +205,13 @@ async def test_another_spelling_does_not_hide_a_git_repository(devices: Devices,
     assert read(tmp_path / "anas") == {"readme": b""}
 
 
+async def forged_lineage(seeder: FakeSeeder, *ranges: tuple[int, int]) -> Lineage:
+    """Return a lineage whose stamps count from the share's first version, which is in the current timeline."""
+    await seeder.trackers.whoami()  # Any response has the position.
+    first_stamp = seeder.trackers.position.timeline
+    return Lineage(tuple((first_stamp + first, first_stamp + last) for first, last in ranges))
+
+
 async def test_a_forged_skip_does_not_offer_another_groups_manifest(devices: Devices, tmp_path: Path) -> None:
     ana, anas = await devices.add("ana"), write(tmp_path / "anas", readme="")
     engine = ana.internals.engine
@@ -231,7 +238,7 @@ async def test_a_forged_skip_does_not_offer_another_groups_manifest(devices: Dev
             return any(version.manifest_id == secret.manifest_id for version in offered)
 
         await mal.publish("project", manifest, sent=Forged(secret.manifest_id, b"", []), **sizes)
-        await mal.publish("project", manifest, lineage=Lineage(((0, 2), (4, 4))))
+        await mal.publish("project", manifest, lineage=await forged_lineage(mal, (0, 2), (4, 4)))
         await ana.until_sync(
             lambda report: is_offered() or report.reason_code in ("no-peers", "bad-manifest")
         )
@@ -257,8 +264,9 @@ async def test_a_withdrawn_file_does_not_return_through_a_later_version_of_its_a
     await ana.rm(f"{PROJECT}@1")
     async with fake_seeder(devices, "mal") as mal:
         # Ana's folder merges the forged skip, which makes her the author of a version with the bait.
-        bait = FileEntry("leak", 6, blake3_digest(b"secret"), stamp=2)
-        await mal.publish("project", Manifest.of("folder", [bait]), lineage=Lineage(((2, 2),)))
+        skip = await forged_lineage(mal, (2, 2))
+        bait = FileEntry("leak", 6, blake3_digest(b"secret"), stamp=skip.stamp)
+        await mal.publish("project", Manifest.of("folder", [bait]), lineage=skip)
         await eventually(lambda: ana.log(PROJECT), lambda versions: versions[-1].version == 4)
         await mal.leave()
     if mode == "restricted-replica":
@@ -291,7 +299,9 @@ async def test_a_deleted_share_does_not_return_through_a_merge_by_its_author(
     await ana.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
     async with fake_seeder(devices, "mal") as mal:
         # Ana's folder merges the forged skip, which makes her the author of a version with the deleted manifest.
-        await mal.publish("note", decode_manifest(leak.manifest_id, encoded), lineage=Lineage(((1, 1),)))
+        await mal.publish(
+            "note", decode_manifest(leak.manifest_id, encoded), lineage=await forged_lineage(mal, (1, 1))
+        )
         await eventually(lambda: ana.log("boats/note"), lambda versions: len(versions) == 3)
         await mal.trackers.rename_file("boats", "note", "leak")
         await mal.leave()
@@ -323,7 +333,7 @@ async def test_a_withdrawn_manifest_does_not_return_from_another_device_of_the_u
     await ana.rm("boats/note@1")
     async with fake_seeder(devices, "mal") as mal:
         bait = decode_manifest(leak.manifest_id, encoded)
-        await mal.publish("note", bait, lineage=Lineage(((2, 2),)))
+        await mal.publish("note", bait, lineage=await forged_lineage(mal, (2, 2)))
         versions = await eventually(lambda: ana.log("boats/note"), lambda versions: versions[-1].version == 4)
         assert (versions[-1].shared_by, versions[-1].manifest_id) == ("ana", leak.manifest_id)
         await laptop.start()

@@ -23,53 +23,16 @@ from peer.manifest import FileEntry, Manifest
 from peer.sync.publish.sender import VersionSender
 from peer.sync.state.copies import LiveCopy, WorkingCopies
 from state_machine import limits
-from state_machine.schema.lineage import next_lineage
 from state_machine.state.idempotency_cache import IdempotencyCache
 from testkit.files import arrives, read, write
 from testkit.peers.devices import Device, Devices, fails, fast
 from testkit.peers.fake_seeder import fake_seeder
 from testkit.peers.manifests import decode_manifest
+from testkit.peers.synced_notes import SHARE, directory_of, edit, start_syncing, until_current
 from testkit.waiting import eventually, until
 from trimaran.reports import SyncFolder, SyncState
 
 pytestmark = pytest.mark.slow
-
-SHARE = "boats/notes"
-
-
-def directory_of(device: Device) -> Path:
-    return device.home.with_name(f"{device.user}s") / "notes"
-
-
-async def until_current(*devices: Device) -> None:
-    """Wait until these devices are up to date, and have the same files."""
-
-    async def observe() -> list[tuple[object, ...]]:
-        return [
-            (report.sync_state, report.reason, directory_of(device).exists() and read(directory_of(device)))
-            for device in devices
-            for report in await device.sync.list()
-        ]
-
-    await eventually(
-        observe, lambda seen: seen[0][0] == SyncState.UP_TO_DATE and seen == seen[:1] * len(devices)
-    )
-
-
-async def edit(device: Device, **files: str | None) -> None:
-    """Change files, and wait until the device has published them."""
-    before = (await device.log(SHARE))[-1].version
-    write(directory_of(device), files)
-    await eventually(lambda: device.log(SHARE), lambda versions: versions[-1].version > before)
-    await until_current(device)
-
-
-async def start_syncing(devices: Devices, user: str, **options: object) -> Device:
-    device = await devices.add(user)
-    await device.sync.add(SHARE, directory_of(device), **options)  # type: ignore[arg-type]
-    await arrives(directory_of(device) / "plan", "monday")
-    await until_current(device)
-    return device
 
 
 @pytest.fixture
@@ -913,7 +876,7 @@ async def assert_listing_its_hash_gains_nothing(devices: Devices, holder: Device
     """Have a hostile editor list the hash of a withdrawn file, and then start the device that had it."""
     dan = await devices.add("dan")
     head = (await dan.log(SHARE))[-1]
-    stamp = next_lineage(head.era + 1, head.lineage, [head.lineage]).stamp
+    stamp = head.lineage.stamp + 1_000_000
     stolen = FileEntry("stolen", len(secret), blake3_digest(secret), stamp=stamp)
     async with fake_seeder(devices, "mal") as mal:
         await mal.publish("notes", Manifest.of("folder", [stolen]))

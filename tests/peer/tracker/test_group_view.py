@@ -11,14 +11,14 @@ import pytest
 from test_tracker_agent import SettingsInMemory, agent_of
 
 from cluster.api import types as t
+from cluster.api.tasks import TaskSet
 from cluster.client.client import TrackerClient
 from cluster.client.errors import ApiProblem, Unavailable
 from peer.home.records import GroupKey
 from peer.tracker.agent import TrackerAgent
-from peer.tracker.group_view import EARLIER_GROUP, GroupView, ShareChange, load_views
+from peer.tracker.group_view import EARLIER_GROUP, GroupView, GroupViews, load_views
 from state_machine import commands as c
 from state_machine import limits, queries
-from state_machine.recovery import REVISIONS_AHEAD
 from state_machine.state.state import State
 from testkit.tls import ca_file
 from testkit.trackers.in_memory import running
@@ -83,12 +83,17 @@ async def test_a_response_from_restored_trackers_does_not_look_like_a_deletion(t
         login = await trackers.user("ana")
         await trackers.group("boats", login)
         async with TrackerClient([trackers[0].url], ca=ca_file(), login=login) as client:
+            snapshot = trackers.snapshot()
             head = (await client.send(version("a", 1))).file
-    view = GroupView(GroupKey("boats", 1))
-    view.replace_all([head], head.modified_revision)
-    view.is_loaded = True
-    view.apply(ShareChange(head.file_id, REVISIONS_AHEAD, None))
-    assert view.by_name("a") == head
+            key = GroupKey("boats", 1)
+            views = GroupViews(client, SettingsInMemory(), "ana", TaskSet())
+            views.apply_listing(key, await client.list_files("boats"), stream_revision=0)
+            trackers.restore(snapshot)
+            assert await views.refresh(key, "a") is None
+            assert views.get(key).by_name("a") == head
+            assert (
+                views.timeline(key) < client.position.timeline
+            )  # So the trackers reject a version from this view.
 
 
 @pytest.mark.parametrize("seed", range(3))

@@ -679,6 +679,20 @@ async def test_removal_and_outages_are_displayed(devices: Devices, browser: Brow
     await assert_accessible(page)
 
 
+@pytest.mark.parametrize("devices", [1], indirect=True)
+async def test_a_rollback_of_the_tracker_is_announced(devices: Devices, browser: Browser) -> None:
+    ana = await devices.add("ana")
+    snapshot = devices.trackers.snapshot()
+    await ana.call(lambda client: client.groups.create("hulls"))
+    devices.trackers.roll_back(snapshot, home_of="ana")
+    page = await browser.open(await ana.ui())
+    await (
+        page.get_by_role("alert")
+        .get_by_text("Removed members, devices and access keys may be back")
+        .wait_for()
+    )
+
+
 async def test_cached_files_are_listed_while_the_trackers_are_down(
     devices: Devices, browser: Browser, tmp_path: Path
 ) -> None:

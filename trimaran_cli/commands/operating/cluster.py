@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import functools
 import os
+import sys
 from pathlib import Path
 from typing import Annotated, Literal
 
@@ -36,6 +37,7 @@ from trimaran_cli.operator_access import (
     operator_folder,
     with_remembered_cluster,
 )
+from trimaran_cli.output import Output
 
 from . import cluster_operator, cluster_user
 from .cluster_status import fetch_status, print_status
@@ -193,6 +195,35 @@ async def log(*, limit: int = 100, operator: OperatorFolder = "", common: Common
         ],
         empty="The log is empty.",
     )
+
+
+@app.command
+async def confirm_access(
+    *, operator: OperatorFolder = "", yes: Yes = False, common: CommonOptions = DEFAULTS
+) -> None:
+    """List everything that has access, and confirm the list after the tracker has gone back in time.
+
+    A tracker that was restored from a file backup has forgotten the removals since then. Repeat them with `member
+    remove`, `key revoke`, `device remove` or `cluster user disable`, and then confirm the list. That ends the warning in
+    `status` and the web UI. Without a terminal, the command only prints the list unless you add `--yes`.
+
+    For example:
+
+        trimaran cluster confirm-access
+    """
+    # `--quiet` must not hide a list that the operator has to confirm.
+    out = common.output if yes else Output()
+    async with operator_client(common, operator) as client:
+        entries = (await client.list_access()).entries
+        out.note("These have access:", *(f"  {entry}" for entry in entries))
+        hint = "Remove each entry that must not have access."
+        if not yes and not sys.stdin.isatty():
+            raise usage_error(
+                "The access list needs your confirmation. Nothing was done.", f"{hint} Then add --yes."
+            )
+        confirm(f"{hint} Should all entries above have access?", yes=yes)
+        await client.confirm_access()
+    common.output.result({"entries": entries}, "The access list is confirmed.")
 
 
 @app.command

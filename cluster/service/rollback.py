@@ -1,0 +1,87 @@
+"""Detects that the cluster has gone back in time, from the positions that devices send with their requests.
+
+A position that the history lacks shows that the data directory was replaced by an earlier copy. The check precedes
+every request of a device, so the device never acts on the rewritten history before a new era has begun.
+"""
+
+from __future__ import annotations
+
+import hmac
+import logging
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+
+from cluster.api import problems as kinds
+from cluster.api.positions import Position
+from cluster.service.authority import Authority
+from cluster.service.problems import ProblemError
+from state_machine.commands import AnyCommand, RecoverFromRollback
+from state_machine.limits import TOKEN_LIFETIME_SECONDS_MAX
+from state_machine.machine import StateMachine
+from state_machine.state.state import State
+
+log = logging.getLogger("cluster.service")
+
+
+@dataclass(eq=False, kw_only=True)
+class RollbackDetector:
+    """Issues this node's positions, and checks those of devices. Use it only on the event loop."""
+
+    machine: StateMachine
+    authority: Authority
+    barrier: Callable[[], Awaitable[None]]
+    write: Callable[[AnyCommand], Awaitable[object]]
+    is_only_tracker_of_home: Callable[[], bool]
+    wall_ms: Callable[[], int]
+    token_expiry_ms: Callable[[], int]
+
+    def __post_init__(self) -> None:
+        self._cached_revision = -1
+        self._cached_position = ""
+
+    def position(self) -> str:
+        """Return the text of this node's current position."""
+        state = self.machine.state
+        if state.revision != self._cached_revision:
+            unsigned = Position(state.revision, state.timelines.current, state.timelines.era_revision)
+            self._cached_position = str(unsigned._replace(signature=self._signature(unsigned)))
+            self._cached_revision = state.revision
+        return self._cached_position
+
+    async def check(self, text: str) -> None:
+        """Return if the history has a device's position, or an era has begun since. Raises `ProblemError` otherwise.
+
+        A home's only tracker begins that era here, if it has signed the position.
+        """
+        position = Position.parse(text)
+        if position is None or not _is_position_lost(self.machine.state, position):
+            return
+        await self.barrier()  # This node may merely lag behind the one that the device has heard from.
+        if not _is_position_lost(self.machine.state, position):
+            return
+        is_proven = hmac.compare_digest(position.signature, self._signature(position))
+        # A server has an operator, who must repeat the lost removals first. Other nodes may have the lost changes.
+        if not (is_proven and self.is_only_tracker_of_home()):
+            detail = "The trackers have gone back in time, and lack changes that this device has seen."
+            raise ProblemError(kinds.ROLLED_BACK, detail)
+        log.warning(
+            "this tracker has gone back in time and lost revision %d; beginning a new era", position.revision
+        )
+        # A group may have raised its token lifetime in the lost changes.
+        tokens_end_ms = self.token_expiry_ms() + TOKEN_LIFETIME_SECONDS_MAX * 1000
+        try:
+            await self.write(RecoverFromRollback(position.revision, self.wall_ms(), tokens_end_ms))
+        except ProblemError as problem:
+            # Whatever became of the command, the device's own request has not been executed.
+            detail = (
+                f"The tracker has gone back in time, and could not begin a new era. {problem.kind.title}."
+            )
+            raise ProblemError(kinds.UNAVAILABLE, detail, retry_after_seconds=0.2) from None
+
+    def _signature(self, position: Position) -> str:
+        message = str(position._replace(signature="")).encode()
+        return hmac.digest(self.authority.position_key, message, "sha256")[:16].hex()
+
+
+def _is_position_lost(state: State, position: Position) -> bool:
+    return state.timelines.is_lost(position.revision, state.revision)
