@@ -12,6 +12,8 @@ from msgspec.structs import replace
 from peer.storage import plan
 from trimaran.reports import SyncState
 
+_PRODUCT: Final = ("peer.", "cluster.", "state_machine.")
+
 
 class Bug(NamedTuple):
     """A faulty wrapper for a module-level function of the product."""
@@ -23,7 +25,7 @@ class Bug(NamedTuple):
 
     def plant(self) -> None:
         """Replace the function in every module that defines or imports it."""
-        modules = [module for name, module in sys.modules.items() if name.startswith("peer.")]
+        modules = [module for name, module in sys.modules.items() if name.startswith(_PRODUCT)]
         namespaces = [vars(module) for module in modules if self.function in vars(module)]
         assert namespaces, f"the product has no function {self.function}"
         for namespace in namespaces:
@@ -63,6 +65,10 @@ def _ignore_our_side(surviving_entries: Any, path: str, _ours: Any, theirs: Any)
     return surviving_entries(path, theirs, theirs)
 
 
+def _ignore_the_timeline(next_lineage: Any, _timeline: int, *arguments: Any) -> Any:
+    return next_lineage(0, *arguments)
+
+
 BUGS: Final = {
     "conflict-overwrites": Bug("make_plan", _overwrite_conflicts, "lost edit", 2),
     "deletion-beats-edit": Bug("make_plan", _delete_edits, "lost edit", 27),
@@ -75,4 +81,6 @@ BUGS: Final = {
     "withdrawn-base-is-merged": Bug("_may_be_withdrawn", lambda *_: False, "withdrawn content returned", 41),
     "hangs-go-unnoticed": Bug("_is_idle", lambda *_: True, "false health"),
     "mirror-rolls-back": Bug("_is_rollback", lambda *_: False, "bad deployment", 80),
+    "rollback-is-not-detected": Bug("_is_position_lost", lambda *_: False, "no liveness", 33),
+    "stamps-are-reused": Bug("next_lineage", _ignore_the_timeline, "lost edit"),
 }

@@ -38,15 +38,15 @@ class Observer:
         self._contents = contents
         self._oracle = oracle
         self._trace = trace
-        self._versions: dict[int, t.FileView] = {}  # By number, including those that are no longer listed.
-        self._withdrawn: set[int] = set()  # Version numbers.
+        self._versions: dict[int, t.FileView] = {}  # By id, including those that are no longer listed.
+        self._withdrawn: set[int] = set()  # Version ids.
         self._era_of_last_withdrawal = 0
         self._deployed: dict[Device, t.FileView] = {}
         self._hook_runs: dict[Path, hook_process.Run] = {}  # By state file.
         self._last_read: dict[Device, Tree] = {}
-        # By version number: the trees before and after each version that its author has not recorded yet.
+        # By version id: the trees before and after each version that its author has not recorded yet.
         self._unconfirmed: dict[int, tuple[Tree, Tree]] = {}
-        self._lost_unconfirmed: set[int] = set()  # Version numbers.
+        self._lost_unconfirmed: set[int] = set()  # Version ids.
         self._healed_at = 0.0  # When the faults ended for all devices.
 
     def install(self) -> None:
@@ -59,7 +59,7 @@ class Observer:
 
         async def confirm(sender: Any, live: Any, version: t.FileView, *others: Any, **options: Any) -> None:
             await record_version(sender, live, version, *others, **options)
-            self._unconfirmed.pop(version.version, None)
+            self._unconfirmed.pop(version.version_id, None)
 
         patch(ManifestFolder, save=record)
         patch(VersionSender, record_version=confirm)
@@ -78,7 +78,7 @@ class Observer:
             for lost in self._versions.values():
                 self._trace.event(version.shared_by, "starts a lost share anew", f"without @{lost.version}")
                 self._oracle.repeated({}, self._contents.in_version(lost))
-        self._versions[version.version] = version
+        self._versions[version.version_id] = version
         kind = "publishes" if version.is_automatic else "publishes by hand"
         self._trace.event(
             version.shared_by, kind, f"{label}{' (busy)' if version.is_busy else ''}:", describe(tree)
@@ -87,7 +87,7 @@ class Observer:
             self._trace.counts["versions with conflicts"] += 1
         previous = self._contents.in_version(self._tracker.history[-1]) if self._tracker.history else {}
         if version.is_automatic:
-            self._unconfirmed[version.version] = previous, tree
+            self._unconfirmed[version.version_id] = previous, tree
         else:
             self._oracle.reverted(previous, tree)
             included = filter(version.includes, self._versions.values())
@@ -96,15 +96,16 @@ class Observer:
 
     def tracker_restored(self) -> None:
         """Note the lost versions whose authors cannot know that they were accepted, and so publish their changes again."""
-        listed = {version.version for version in self._tracker.history}
-        for number in sorted(self._unconfirmed.keys() - listed):
-            self._trace.event("tracker", "loses an unconfirmed version", f"@{number}")
-            self._lost_unconfirmed.add(number)
-            self._oracle.lost_unconfirmed(*self._unconfirmed.pop(number))
+        listed = {version.version_id for version in self._tracker.history}
+        for version_id in sorted(self._unconfirmed.keys() - listed):
+            label = f"@{self._versions[version_id].version}"
+            self._trace.event("tracker", "loses an unconfirmed version", label)
+            self._lost_unconfirmed.add(version_id)
+            self._oracle.lost_unconfirmed(*self._unconfirmed.pop(version_id))
 
     def withdrawn(self, version: t.FileView) -> None:
         self._trace.event("tracker", "withdraws", f"@{version.version}")
-        self._withdrawn.add(version.version)
+        self._withdrawn.add(version.version_id)
         listed = [self._contents.in_version(other) for other in self._tracker.history]
         tree, head = self._contents.in_version(version), self._tracker.history[-1]
         self._oracle.withdrew(tree, listed)
@@ -115,7 +116,7 @@ class Observer:
                 if other is head or not head.includes(other):
                     self._oracle.reverted(tree, self._contents.in_version(other))
             # A device may also build on the version's own base, if it cannot get the head.
-            earlier = [other for other in self._versions.values() if other.version < version.version]
+            earlier = [other for other in self._versions.values() if other.version_id < version.version_id]
             for base in list(filter(version.includes, earlier))[-1:]:
                 self._oracle.repeated(tree, self._contents.in_version(base))
 
@@ -151,16 +152,20 @@ class Observer:
         self, file: Path, mark: str, _command: str, variables: Mapping[str, str], folder: Path
     ) -> SimpleNamespace:
         device = next(device for device in self._devices if device.folder == folder)
-        version = self._versions[int(variables["TRIMARAN_EVENT_VERSION"])]
+        # After a rollback, two versions can have the same number.
+        base = device.base()
+        assert base is not None
+        assert base.version == int(variables["TRIMARAN_EVENT_VERSION"])
+        version = self._versions[base.version_id]
         previous = self._deployed.get(device, version)
         self._trace.event(device.name, "deploys", f"@{version.version}")
         is_partial = any(not _is_edited(device, path) for path in self._differences(device, version))
-        if is_partial or version.is_busy or version.version < previous.version:
+        if is_partial or version.is_busy or version.version_id < previous.version_id:
             self._trace.fail("bad deployment", f"@{version.version} on {device.name}")
         # A user who restores a version, or withdraws the deployed one, asks for a rollback.
         revert_stamp = version.lineage.revert_stamp
         is_reverted = revert_stamp and revert_stamp not in previous.lineage
-        if version.includes(previous) or not (is_reverted or previous.version in self._withdrawn):
+        if version.includes(previous) or not (is_reverted or previous.version_id in self._withdrawn):
             self._oracle.check_deployment(device, *map(self._contents.in_version, (previous, version)))
         self._deployed[device] = version
         self._hook_runs[file] = hook_process.Run(mark=mark, exit_code=0)
@@ -218,7 +223,7 @@ class Observer:
 
     def _served_edits(self, device: Device, disk: Tree) -> set[int]:
         """Return the edits on a device, except those that it no longer serves because of a withdrawal."""
-        withdrawn = [self._contents.in_version(self._versions[number]) for number in self._withdrawn]
+        withdrawn = [self._contents.in_version(self._versions[version_id]) for version_id in self._withdrawn]
         doubtful = set().union(*map(edits_in, withdrawn))
         unserved = device.unserved_paths() if doubtful else []
         return edits_in(
@@ -231,17 +236,17 @@ class Observer:
 
     def _has_nothing_to_build_on(self, device: Device, online: list[Device]) -> bool:
         """Whether a device's base may be withdrawn, and no online device has the manifest of its replacement."""
-        base, listed = device.base(), {version.version for version in self._tracker.history}
-        if base is None or base.version in listed:
+        base, listed = device.base(), {version.version_id for version in self._tracker.history}
+        if base is None or base.version_id in listed:
             return False
         # A lost base may have the files of an older version that was withdrawn after the restore.
         is_lost_and_doubtful = any(
             base.era < self._era_of_last_withdrawal and version.includes(base)
             for version in self._tracker.history
         )
-        if base.version > max(self._withdrawn, default=0) and not is_lost_and_doubtful:
+        if base.version_id > max(self._withdrawn, default=0) and not is_lost_and_doubtful:
             return False
-        later = [version for version in self._tracker.history if version.version >= base.version]
+        later = [version for version in self._tracker.history if version.version_id >= base.version_id]
         successors = [version for version in later if version.includes(base)] or later
         return not any(other.has_manifest(version) for other in online for version in successors)
 
@@ -288,7 +293,7 @@ class Observer:
             return ""
         for device in unblocked:
             status, known = await device.status(), device.known_head()
-            if status is None or known is None or known.version != head.version:
+            if status is None or known is None or known.version_id != head.version_id:
                 return f"{device.name} has not heard of the head"
             is_kept_back = device.mode == "receive-only" and bool(device.edited_paths)
             has_private_files = not all(map(device.syncs, self.read(device)))
@@ -311,9 +316,9 @@ class Observer:
         base, history = device.base(), self._tracker.history
         if base is None or not history or history[-1].includes(base):
             return False
-        is_unrecorded = not base.is_automatic or base.version in self._lost_unconfirmed
+        is_unrecorded = not base.is_automatic or base.version_id in self._lost_unconfirmed
         has_no_successor = is_unrecorded or base.lineage.ranges[0][0] not in history[-1].lineage
-        if not (base.version in self._withdrawn if device.publishes else has_no_successor):
+        if not (base.version_id in self._withdrawn if device.publishes else has_no_successor):
             return False
         status = await device.status()
         return status is not None and status.reason_code == "ahead"

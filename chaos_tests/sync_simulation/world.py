@@ -84,6 +84,9 @@ class World:
             self._revert: 2,
             self._withdraw: 2,
             self._restore: 2,
+            self._roll_back: 1,
+            self._roll_back_unnoticed: 2,
+            self._restart_tracker: 1,
         }
         # Each run has only some kinds of fault, which finds more bugs than an even mix ("swarm testing").
         weights = {fault: weight for fault, weight in faults.items() if self._random.random() < 0.5}
@@ -290,7 +293,41 @@ class World:
 
     async def _restore(self, _: Device) -> None:
         self._trace.event("tracker", "is restored")
+        await self._go_back(self._tracker.restore_snapshot)
+
+    async def _roll_back(self, _: Device) -> None:
+        self._trace.event("tracker", "is rolled back")
+        await self._go_back(self._tracker.roll_back)
+
+    async def _roll_back_unnoticed(self, _: Device) -> None:
+        """Roll back a tracker together with its owner's device, which then publishes before the others return.
+
+        The owner is offline from the backup to the rollback, so it knows as little as a restored home would.
+        """
+        owner, colleague = self._random.sample(self._writers, 2)
+        self._disconnect(owner)
+        await self._save_snapshot(owner)
+        await self._recover(colleague)
+        for _count in range(self._random.randint(1, 2)):
+            self._users.edit(colleague)
+            await self._work(colleague)
+        await asyncio.sleep(self._random.random() * 2)
+        for device in self._devices:
+            self._disconnect(device)
+        await self._roll_back(owner)
+        await self._recover(owner)
+        for _count in range(self._random.randint(1, 3)):
+            self._users.edit(owner)
+            await self._work(owner)
+        if self._has_published[owner.name].is_set():
+            self._trace.event(owner.name, "publishes before the rollback is noticed")
+
+    async def _restart_tracker(self, _: Device) -> None:
+        self._trace.event("tracker", "restarts")
+        await self._tracker.restart(self._root / f"tracker-{LOOP.now}")
+
+    async def _go_back(self, start_from_snapshot: Callable[[Path], Awaitable[None]]) -> None:
         # As the backup guide says, a restore also undoes the withdrawals since the snapshot.
         self._oracle.withdrawn &= self._withdrawn_in_snapshot
-        await self._tracker.restore_snapshot(self._root / f"tracker-{LOOP.now}")
+        await start_from_snapshot(self._root / f"tracker-{LOOP.now}")
         self._observer.tracker_restored()
