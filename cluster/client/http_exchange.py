@@ -163,7 +163,8 @@ class Exchange:
         try:
             async with self.open(url, request, exact_timeout(total_seconds, connect_seconds)) as response:
                 body = await read_body(response)
-                self.position.advance(response.headers.get(POSITION_HEADER, ""))
+                if request.route.access is Access.LOGIN:
+                    self.position.advance(response.headers.get(POSITION_HEADER, ""))
                 # `update_clock_offset` sets the offset by which new idempotency keys are dated, so the date must
                 # come from a node with a correct clock. A node with a wrong clock rejects all logins, but
                 # may still serve open routes. A 400 counts too, because it may reject a key for being dated

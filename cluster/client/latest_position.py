@@ -8,7 +8,7 @@ from cluster.api.positions import Position
 
 
 class LatestPosition:
-    """A position that only moves forward. Use it only on the event loop.
+    """A position that only moves forward, until it is reset. Use it only on the event loop.
 
     `saved` is the text of a position that an earlier client has seen. `on_change` gets the text of each later one,
     before the caller gets any data from that position.
@@ -27,3 +27,8 @@ class LatestPosition:
         if position is not None and position.revision > self.value.revision:
             self.value, self.text = position, text
             self._on_change(text)
+
+    def reset(self) -> None:
+        """Forget the position, and with it the evidence of any rollback."""
+        self.value, self.text = Position(), ""
+        self._on_change("")

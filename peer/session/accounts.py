@@ -74,6 +74,7 @@ class AccountSession:
             self.database.close()
             raise
         self._client: TrackerClient | None = None  # Created lazily by `tracker_client`.
+        self._position = LatestPosition(self.database.tracker_position, self.database.note_tracker_position)
         self._pending_writes = PendingWrites(self.database)
         self._logging_in = asyncio.Lock()
 
@@ -86,9 +87,7 @@ class AccountSession:
                     ca=self._settings.ca,
                     discovered=discovered_trackers(self._home.folder, self._settings.trackers),
                     on_discovered=self._save_trackers,
-                    position=LatestPosition(
-                        self.database.tracker_position, self.database.note_tracker_position
-                    ),
+                    position=self._position,
                 )
             if self.identity.sign_in is not None and is_key_user(self.identity.sign_in.user):
                 # Try the trackers in random order, because all devices of a fleet have the same list.
@@ -185,6 +184,8 @@ class AccountSession:
     async def logout(self) -> int:
         """End the login. Return the cluster's revision, or 0 if nothing had to be revoked."""
         sign_in = self._require_sign_in()
+        # A stolen tracker or a wrong clock can leave a position that no restore of the trackers reaches.
+        self._position.reset()
         if is_key_user(sign_in.user):  # The key stays valid, so the trackers have nothing to revoke.
             await asyncio.to_thread(delete_login, self._home.folder)
             await self._set_sign_in(None)

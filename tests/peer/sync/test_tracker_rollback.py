@@ -7,12 +7,14 @@ from typing import Any
 
 import pytest
 
+from cluster.api.positions import Position
 from cluster.client.client import TrackerClient
 from peer.sharing.held import OfferState, load_offered
 from testkit.files import arrives, read, write
 from testkit.peers.devices import Device, Devices
 from testkit.peers.replicas import Crew, stored_contents
 from testkit.peers.synced_notes import SHARE, directory_of, edit, start_syncing, until_current
+from testkit.trackers.in_memory import PASSWORD
 from testkit.waiting import eventually, until
 from trimaran.reports import SyncState
 
@@ -127,3 +129,15 @@ async def test_a_command_succeeds_if_the_tracker_restarts_while_it_prepares_a_ve
     await ana.rm(f"{SHARE}/budget")
     assert [version.version for version in await ana.log(SHARE)] == [1, 2, 3]
     assert (await ana.call(lambda client: client.status())).rollback_warning is None
+
+
+async def test_a_logout_discards_a_false_position(devices: Devices) -> None:
+    ana = await start_owner(devices)
+    # A stolen tracker can send any position.
+    ana.internals.session._position.advance(str(Position(revision=10**17, signature="0" * 32)))
+    assert "gone back in time" in ((await ana.status()).rollback_warning or "")
+    await ana.call(lambda client: client.account.logout())
+    await ana.login(PASSWORD)
+    await ana.restart()
+    await edit(ana, plan="tuesday")
+    assert (await ana.status()).rollback_warning is None
