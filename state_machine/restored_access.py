@@ -30,6 +30,20 @@ def list_access(state: State) -> list[str]:
     return sorted(entry.name for entry in _entries(state, now_ms=0) if entry.user not in disabled)
 
 
+def describe_access(state: State) -> list[str]:
+    """Return `list_access` for a review: with each member's role, the owners of the groups, and the invites."""
+    roles = {
+        f"member:{group}/{user}": member.role
+        for group in state.groups
+        for user, member in state.human_members(group).items()
+    }
+    lines = {name for name in list_access(state) if name not in roles}
+    lines |= {f"{name} ({role})" for name, role in roles.items()}
+    for invite in state.all_invites("tracker", "account", "device", "group"):
+        lines.add(f"invite:{invite.scope.rstrip('/')}/{invite.id} (from {invite.made_by})")
+    return sorted(lines)
+
+
 def revoke_access(state: State, names: Collection[str], now_ms: int) -> None:
     """Revoke entries of `list_access`. Unknown names are skipped, because one revocation can imply another.
 

@@ -10,7 +10,7 @@ from test_state_access_keys import World
 from state_machine import commands as c
 from state_machine import queries
 from state_machine.recovery import begin_new_cluster
-from state_machine.restored_access import list_access, revoke_access
+from state_machine.restored_access import describe_access, list_access, revoke_access
 from state_machine.schema.invites import GroupGrant, Invite
 from state_machine.state.rows import Operator
 
@@ -56,3 +56,14 @@ def test_no_signing_key_survives_a_restore() -> None:
     world.ok(c.PutSigningKey("n9-key", "n9", bytes(32), 1))
     begin_new_cluster(world.state, "n1", now_ms=99, tokens_end_ms=99)
     assert not len(world.state.signing_keys)
+
+
+def test_a_review_shows_owners_roles_and_invites() -> None:
+    state, invite = World().state, Invite("b" * 64, GroupGrant("g"), "ann", 1, 99, 1)
+    state.invites.put(invite.scope, invite.secret_hash, invite)
+    lines = describe_access(state)
+    assert {f"member:g/{user} ({member.role})" for user, member in state.human_members("g").items()} <= set(
+        lines
+    )
+    assert "member:g/ann (owner)" in lines
+    assert f"invite:group/g/{invite.id} (from ann)" in lines

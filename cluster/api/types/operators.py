@@ -136,9 +136,9 @@ class ListAllGroups(Operation[GroupsResponse]):
 
 
 class AccessResponse(Page):
-    entries: list[str]  # Sorted. The format is that of `tracker restore --revoke`, such as "member:crew/ben".
+    entries: list[str]  # Sorted lines for people, such as "member:crew/ben (admin)".
 
 
 @Route("GET", "/v1/cluster/access", Access.OPERATOR)
 class ListAccess(Operation[AccessResponse]):
-    """List the users, devices, memberships, access keys and operators that have access."""
+    """List the users, devices, memberships with their roles, access keys, invites and operators."""

@@ -95,6 +95,6 @@ async def show_quotas(service: Service, request: Request, _: t.ShowQuotas) -> t.
 
 @handler
 async def list_access(service: Service, request: Request, _: t.ListAccess) -> t.AccessResponse:
-    names = restored_access.list_access(service.state)
+    names = restored_access.describe_access(service.state)
     entries, cursor = paginate(service, request, names, key=lambda name: (0, name), view=lambda name: name)
     return t.AccessResponse(entries=entries, next=cursor)

@@ -25,7 +25,7 @@ from peer.home.account import tracker_client
 from state_machine.commands.users import QuotaValue, Registration
 from state_machine.limits import Quota
 from state_machine.schema.timestamps import rfc3339
-from trimaran.errors import Exit, UnavailableError, usage_error
+from trimaran.errors import ConflictError, Exit, UnavailableError, usage_error
 from trimaran.formatting import format_parameters, format_time
 from trimaran.hints import command_line
 from trimaran.key_directories import make_key_directory
@@ -204,7 +204,7 @@ async def confirm_access(
     """List everything that has access, and confirm the list after the tracker has gone back in time.
 
     A tracker that was restored from a file backup has forgotten the removals since then. Repeat them with `member
-    remove`, `key revoke`, `device remove` or `cluster user disable`, and then confirm the list. That ends the warning in
+    remove`, `member role`, `key revoke`, `invite revoke`, `device remove` or `cluster user disable`, and then confirm the list. That ends the warning in
     `status` and the web UI. Without a terminal, the command only prints the list unless you add `--yes`.
 
     For example:
@@ -222,6 +222,12 @@ async def confirm_access(
                 "The access list needs your confirmation. Nothing was done.", f"{hint} Then add --yes."
             )
         confirm(f"{hint} Should all entries above have access?", yes=yes)
+        if (await client.list_access()).entries != entries:
+            raise ConflictError(
+                "The access list has changed meanwhile. Nothing was confirmed.",
+                code="conflict",
+                hint=f"Review it again: {command_line('cluster confirm-access')}",
+            )
         await client.confirm_access()
     common.output.result({"entries": entries}, "The access list is confirmed.")
 
