@@ -5,7 +5,8 @@ in one of three situations:
 
 - It waits for a job. The disk may still answer, and a thread cannot be interrupted, so the task is only named.
 - It is a service, which is then restarted.
-- It was told to stop, and does not. Only a new process can help, so the watchdog calls `on_stuck`.
+- It was told to stop, and does not. For a service or a whole engine, only a new process can help, so the watchdog
+  calls `on_stuck`.
 """
 
 from __future__ import annotations
@@ -63,7 +64,7 @@ class Watchdog:
 
     def __init__(self, interval_seconds: float) -> None:
         self.interval_seconds = interval_seconds
-        # Called after each sample in which a task that was told to stop is stalled, unless any job is unfinished.
+        # Called after each sample in which a service or an engine does not stop, unless any job is unfinished.
         self.on_stuck: Callable[[], None] = lambda: None
         self.watched: dict[WatchedTask, None] = {}  # An ordered set.
         # The subset that has ever had a problem, so that a status report does not visit every task.
@@ -123,7 +124,7 @@ class Watchdog:
             self.on_stuck()
 
     def _handle_stall(self, watched: WatchedTask, *, has_jobs: bool) -> bool:
-        """Name or restart a stalled task. Return whether it was told to stop, and does not."""
+        """Name or restart a stalled task. Return whether only a new process can help."""
         is_new = not watched.stall
         is_stuck = not has_jobs and (watched.is_stop or watched.task.cancelling() > 0)
         if has_jobs:
@@ -142,7 +143,8 @@ class Watchdog:
             # An operation may wait for a peer or a hook, and has its own way to report that.
             return False
         self._troubled[watched] = None
-        return is_stuck
+        # A cancelled operation may be finishing work that must not be cut off, and that waits for a busy tracker.
+        return is_stuck and (watched.is_stop or watched.restart is not None)
 
 
 def _is_idle(watched: WatchedTask, stack: AwaitStack) -> bool:

@@ -11,7 +11,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from cluster.api.tasks import cancel_and_wait, wait_for_event
+from cluster.api.tasks import cancel_and_wait, finish_even_if_cancelled, wait_for_event
 from peer.storage.threads import FileThreads, OnRead
 from peer.supervision.stacks import idle
 from peer.supervision.supervisor import Supervisor
@@ -148,3 +148,20 @@ async def test_a_lasting_failure_stays_named_and_is_logged_once(
         "the saver has failed, and is being restarted: unexpected error (ValueError)"
     ]
     assert len(caplog.records) == 1
+
+
+async def test_an_operation_that_is_slow_to_stop_is_only_named(tasks: Supervisor) -> None:
+    response = asyncio.Future[None]()
+
+    async def step() -> None:
+        with tasks.watchdog.watching("the step"):
+            await finish_even_if_cancelled(response)
+
+    task = tasks.start(step())
+    await asyncio.sleep(0)
+    task.cancel()
+    await sample(tasks, 2 * STALLED_SAMPLES)
+    problems = tasks.watchdog.problems()
+    response.set_result(None)
+    assert problems == ["the step does not stop"]
+    tasks.watchdog.on_stuck.assert_not_called()
