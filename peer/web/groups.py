@@ -24,18 +24,20 @@ import time
 from collections import Counter
 from collections.abc import Container, Iterable
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final
 
 import msgspec
 
 from cluster.api import types as t
 from cluster.api.network.backoff import backoff_seconds
-from cluster.api.tasks import AsyncCallback
+from cluster.api.tasks import AsyncCallback, wait_for_event
 from peer.rpc import offline
 from peer.rpc.admin import accounts, daemon, groups, members, rollback
 from peer.rpc.host import Host
 from peer.rpc.shares import files
 from peer.rpc.shares.permissions import Describe, with_permissions
+from peer.supervision.stacks import idle
 from peer.web.documents import DocumentStore
 from state_machine.schema.names import is_key_user
 from trimaran.errors import DeniedError, ErrorDocument, NotFoundError, TrimaranError
@@ -69,18 +71,23 @@ class GroupDocuments:
         self._has_changes = asyncio.Event()
         self._refresh_seconds = REFRESH_SECONDS
 
-    async def run_updates(self) -> None:
-        async with asyncio.TaskGroup() as tasks:
-            for work in (
-                lambda: groups.watch(self._host, self._queue_change),
-                self._read_changes,
-                self._read_status,
-                self._read_rollback_warning,
-                self._schedule_refresh,
-            ):
-                tasks.create_task(self._repeat(work))
-            with suppress(TrimaranError):
-                await self._publish_cached()
+    def services(self) -> dict[str, AsyncCallback]:
+        """Return the functions that keep the documents current while they run, by what they read."""
+        rounds: dict[str, AsyncCallback] = {
+            "group events": lambda: idle(groups.watch(self._host, self._queue_change)),
+            "groups": self._read_changes,
+            "trackers": self._read_status,
+            "rollback warning": self._read_rollback_warning,
+            "periodic refresh": self._schedule_refresh,
+        }
+        services: dict[str, AsyncCallback] = {
+            name: partial(self._repeat, work) for name, work in rounds.items()
+        }
+        return services | {"cached groups": self._try_to_publish_cached}
+
+    async def _try_to_publish_cached(self) -> None:
+        with suppress(TrimaranError):
+            await self._publish_cached()
 
     async def _publish_cached(self) -> None:
         """Publish the cached groups and files if no tracker is reachable when the first tab opens."""
@@ -123,7 +130,7 @@ class GroupDocuments:
 
     async def _read_changes(self) -> None:
         """Wait for a batch of changes, and read what they affect. A failure queues a full refresh."""
-        await self._has_changes.wait()
+        await wait_for_event(self._has_changes)
         await asyncio.sleep(DEBOUNCE_SECONDS)
         self._has_changes.clear()
         changes, self._changes = self._changes, set()

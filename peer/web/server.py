@@ -31,7 +31,6 @@ from peer.rpc.errors import user_error
 from peer.rpc.folders import default_parent
 from peer.rpc.host import Host
 from peer.rpc.shares.spooling import group_folder, publishing_copy, save_copy, save_into
-from peer.supervision.stacks import idle
 from peer.supervision.supervisor import Supervisor
 from peer.web.access import WebUiAuth
 from peer.web.actions import Actions
@@ -68,10 +67,9 @@ class WebUiServer:
             Downloads(self._store, host), host, other_clusters, self._previews, self._access
         )
         # Each reader keeps some documents current until it is cancelled.
-        groups = GroupDocuments(self._store, host)
         self._readers: dict[str, AsyncCallback] = {
             "transfers": partial(poll_transfers, self._store, host),
-            "groups": lambda: idle(groups.run_updates()),  # It only waits for its own tasks.
+            **GroupDocuments(self._store, host).services(),
             "synced folders": partial(poll_synced_folders, self._store, host),
             "other clusters": other_clusters.run_updates,
         }
@@ -156,7 +154,7 @@ class WebUiServer:
         await response.prepare(request)
         if not self._reader_tasks:
             self._reader_tasks = [
-                self._tasks.supervise(f"the web UI's list of {name}", reader)
+                self._tasks.supervise(f"the web UI's update of the {name}", reader)
                 for name, reader in self._readers.items()
             ]
         tab = self._store.open_tab()
