@@ -18,7 +18,6 @@ from cluster.service.problems import ProblemError
 from state_machine.commands import AnyCommand, RecoverFromRollback
 from state_machine.limits import TOKEN_LIFETIME_SECONDS_MAX
 from state_machine.machine import StateMachine
-from state_machine.state.state import State
 
 log = logging.getLogger("cluster.service")
 
@@ -54,34 +53,44 @@ class RollbackDetector:
         A home's only tracker begins that era here, if it has signed the position.
         """
         position = Position.parse(text)
-        if position is None or not _is_position_lost(self.machine.state, position):
+        if position is None or not (self._is_lost(position) or self._proves_new_loss(position)):
             return
         await self.barrier()  # This node may merely lag behind the one that the device has heard from.
-        if not _is_position_lost(self.machine.state, position):
-            return
-        is_proven = hmac.compare_digest(position.signature, self._signature(position))
         # A server has an operator, who must repeat the lost removals first. Other nodes may have the lost changes.
-        if not (is_proven and self.is_only_tracker_of_home()):
+        begins_era = self._is_lost(position) and self._is_signed(position) and self.is_only_tracker_of_home()
+        if begins_era or self._proves_new_loss(position):
+            await self._record_loss(position, begins_era=begins_era)
+        if self._is_lost(position):
             detail = "The trackers have gone back in time, and lack changes that this device has seen."
             raise ProblemError(kinds.ROLLED_BACK, detail)
-        log.warning(
-            "this tracker has gone back in time and lost revision %d; beginning a new era", position.revision
+
+    def _is_lost(self, position: Position) -> bool:
+        state = self.machine.state
+        return state.timelines.is_lost(position.revision, state.revision)
+
+    def _is_signed(self, position: Position) -> bool:
+        return hmac.compare_digest(position.signature, self._signature(position))
+
+    def _proves_new_loss(self, position: Position) -> bool:
+        """Whether this node has signed a position, of any era, whose loss the lineages do not allow for yet."""
+        state = self.machine.state
+        return bool(state.timelines.unrecorded_losses(position.revision, state.revision)) and self._is_signed(
+            position
         )
+
+    async def _record_loss(self, position: Position, *, begins_era: bool) -> None:
+        log.warning("this tracker has gone back in time, and has lost revision %d", position.revision)
         # A group may have raised its token lifetime in the lost changes.
         tokens_end_ms = self.token_expiry_ms() + TOKEN_LIFETIME_SECONDS_MAX * 1000
         try:
-            await self.write(RecoverFromRollback(position.revision, self.wall_ms(), tokens_end_ms))
+            await self.write(
+                RecoverFromRollback(position.revision, self.wall_ms(), tokens_end_ms, begins_era)
+            )
         except ProblemError as problem:
             # Whatever became of the command, the device's own request has not been executed.
-            detail = (
-                f"The tracker has gone back in time, and could not begin a new era. {problem.kind.title}."
-            )
+            detail = f"The tracker has gone back in time, and could not record that. {problem.kind.title}."
             raise ProblemError(kinds.UNAVAILABLE, detail, retry_after_seconds=0.2) from None
 
     def _signature(self, position: Position) -> str:
         message = str(position._replace(signature="")).encode()
         return hmac.digest(self.authority.position_key, message, "sha256")[:16].hex()
-
-
-def _is_position_lost(state: State, position: Position) -> bool:
-    return state.timelines.is_lost(position.revision, state.revision)

@@ -127,11 +127,12 @@ class BeginTimeline(Command, tag="timeline.begin"):
 
 
 class RecoverFromRollback(Command, tag="era.recover"):
-    """Begin an era, because a device has proved that the cluster once had a revision which it now lacks."""
+    """Record a loss, because a device has proved that the cluster once had a revision which it now lacks."""
 
     lost_revision: Number
     at_ms: Milliseconds
     token_expiry_ms: Milliseconds  # Unlike in other commands, this covers the longest lifetime of any group.
+    begins_era: bool = True  # False in a cluster whose operator has to do that.
 
 
 @Route("PUT", "/v1/cluster/access", Access.OPERATOR, retry="safe")

@@ -28,11 +28,11 @@ def begin_timeline(state: State, command: BeginTimeline, draft: Draft) -> None:
 
 @rule
 def recover_from_rollback(state: State, command: RecoverFromRollback, draft: Draft) -> None:
-    """Begin an era, unless one has begun since the revision was lost."""
-    if not state.timelines.is_lost(command.lost_revision, state.revision):
-        return
-    if (following := state.timelines.after(command.lost_revision)) is not None:
+    """Record where versions were lost. If asked to, also begin an era, unless one has begun since the loss."""
+    for following in state.timelines.unrecorded_losses(command.lost_revision, state.revision):
         _record_loss_before(state, following)
+    if not (command.begins_era and state.timelines.is_lost(command.lost_revision, state.revision)):
+        return
     draft.revision = begin_era(
         state, now_ms=command.at_ms, tokens_end_ms=command.token_expiry_ms, after=command.lost_revision
     )

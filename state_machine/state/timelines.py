@@ -65,10 +65,24 @@ class Timelines(Row):
         The revisions of earlier eras do not count, because their loss has been dealt with. Neither do those that are
         older than all listed timelines.
         """
-        if revision < self.era_revision:
-            return False
+        return revision >= self.era_revision and self._lacks(revision, latest_revision)
+
+    def _lacks(self, revision: int, latest_revision: int) -> bool:
         following = self.after(revision)
         return revision > (following.previous_revision if following else latest_revision)
+
+    def unrecorded_losses(self, revision: int, latest_revision: int) -> list[Timeline]:
+        """Return the timelines that must get `follows_loss` because a tracker has reported a revision, of any era.
+
+        Besides the gap of the revision itself, that concerns the gap before it. A restored device may first start
+        with a clock that is behind, so that its first timeline precedes the last lost ones.
+        """
+        if not self._lacks(revision, latest_revision):
+            return []
+        index = bisect_right(self.listed, revision, key=attrgetter("first_revision"))
+        return [
+            timeline for timeline in self.listed[max(0, index - 1) : index + 1] if not timeline.follows_loss
+        ]
 
     def with_timeline(self, timeline: Timeline) -> Timelines:
         return replace(self, listed=(*self.listed, timeline)[-limits.TIMELINES_MAX :])

@@ -146,3 +146,39 @@ def test_a_late_proof_reopens_a_closed_gap() -> None:
     assert not any(listed.includes(lost) for listed in queries.list_versions(world.state, "g", "f"))
     assert head(world).includes(first)
     assert not restart_and_publish_often(world, first_day=101).includes(lost)
+
+
+def test_a_loss_is_found_although_the_first_start_after_it_had_a_clock_that_was_behind() -> None:
+    world = World()
+    restart(world, NOW_MS)
+    publish(world)
+    backup = copy_of(world.machine)
+    lost = publish(world)
+    restart(world, NOW_MS + 2 * DAY_MS)
+    position = world.state.revision  # It is in a later gap than the lost version.
+    world.machine = backup
+    restart(world, NOW_MS + DAY_MS)
+    publish(world)
+    restart_and_publish_often(world, first_day=3)
+    recover(world, position)
+    assert not head(world).includes(lost)
+
+
+def test_a_loss_from_an_earlier_era_reopens_its_gap() -> None:
+    world = World()
+    lost = lose_a_version(world)
+    publish(world)
+    begin_new_cluster(world.state, "n1", now_ms=NOW_MS + 2 * DAY_MS, tokens_end_ms=NOW_MS + 3 * DAY_MS)
+    era_revision = world.state.timelines.era_revision
+    assert restart_and_publish_often(world, first_day=3).includes(lost)
+    recover(world, lost.version_id)
+    assert not head(world).includes(lost)
+    assert world.state.timelines.era_revision == era_revision
+
+
+def test_a_loss_that_begins_no_era_still_keeps_its_gap_open() -> None:
+    world = World()
+    lost = lose_a_version(world)
+    world.ok(c.RecoverFromRollback(lost.version_id, NOW_MS, NOW_MS, begins_era=False))
+    assert not world.state.timelines.era_revision
+    assert not restart_and_publish_often(world, first_day=2).includes(lost)
