@@ -69,7 +69,7 @@ def _disable_periodic_scan() -> None:
     async def scan_unless_periodic(
         scanner: Scanner, copies: Iterable[LiveCopy], *, skips_locked: bool = False
     ) -> None:
-        if not (skips_locked and scanner.first_scan_done.is_set()):
+        if not skips_locked:  # Only periodic scans skip locked working copies.
             await scan_all(scanner, copies, skips_locked=skips_locked)
 
     patch(Scanner, scan_all=scan_unless_periodic)

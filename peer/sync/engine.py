@@ -7,7 +7,7 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
-from cluster.api.tasks import KeyedLocks, wait_for_event
+from cluster.api.tasks import KeyedLocks
 from peer.download.downloads import Downloads
 from peer.download.space import DiskSpace
 from peer.home.records import GroupKey, WorkingCopy
@@ -157,9 +157,9 @@ class SyncEngine:
         """Load the synced folders, start watching them, and wait up to `wait_seconds` for the first scan."""
         await self.folders.load()
         self._tasks.supervise("the file watcher", self._watcher.run, scope=ALL_FOLDERS)
-        periodic_scan = partial(self.scanner.run, self._top_level.scan_all)
+        periodic_scan = partial(self.scanner.run, self._top_level.scan)
         self._tasks.supervise("the periodic scan", periodic_scan, scope=ALL_FOLDERS)
-        await wait_for_event(self.scanner.first_scan_done, wait_seconds)
+        await self.scanner.wait_for_first_scan(None, wait_seconds)
         self._tasks.supervise("the check of linked folders", self.folders.follow_links)
 
     def resume(self) -> None:

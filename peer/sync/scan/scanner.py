@@ -10,14 +10,14 @@ import logging
 import math
 import os
 import time
-from collections.abc import Collection, Container, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Container, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
 from cluster.api.tasks import AsyncCallback, finish_in_thread, wait_for_event
-from peer.home.records import LocalDeletion, WorkingCopy
+from peer.home.records import FolderConfig, LocalDeletion, WorkingCopy
 from peer.paths import outermost_paths, parent_of
 from peer.settings import Timings
 from peer.sharing.offers import Offers
@@ -63,7 +63,12 @@ class Scanner:
     _tasks: Supervisor
     _timings: Timings
     _scheduled: dict[LiveCopy, _ScheduledScan] = field(default_factory=dict)  # Present while the task runs.
-    first_scan_done: asyncio.Event = field(default_factory=asyncio.Event)
+    # The following use the path of a synced folder as a key, and "" for all working copies outside of one.
+    _first_scans: dict[str, asyncio.Event] = field(default_factory=dict)  # Each is set when the scan is done.
+    _busy_folders: set[str] = field(
+        default_factory=set
+    )  # A periodic scan, or the pause after it, is running.
+    _have_first_scans_begun: asyncio.Event = field(default_factory=asyncio.Event)
 
     def schedule(
         self, live: LiveCopy, paths: Iterable[str], delay_seconds: float = 0.0, suspect: str = ""
@@ -269,35 +274,82 @@ class Scanner:
                 return comparison.run()
             return None
 
-        return await self._scan_threads.run(lambda _: list(map(compare, comparisons)), author=None)
+        # Each folder has its own quota of threads, so that hung disks cannot take them all.
+        author = Author(_folder_path(batch[0]) or "/", "scan")
+        return await self._scan_threads.run(lambda _: list(map(compare, comparisons)), author=author)
 
-    async def run(self, after_round: AsyncCallback) -> None:
+    async def wait_for_first_scan(
+        self, folder: FolderConfig | None, timeout_seconds: float | None = None
+    ) -> None:
+        """Wait for the scan that follows the engine's start, in one synced folder or, for None, everywhere."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(timeout_seconds):
+                await wait_for_event(self._have_first_scans_begun)
+                for path, is_done in self._first_scans.items():
+                    if folder is None or folder.path == path:
+                        await wait_for_event(is_done)
+
+    async def run(self, scan_top_level: Callable[[FolderConfig], Awaitable[None]]) -> None:
         """Scan everything once, and then periodically for the changes that no event has reported, until cancelled.
+
+        Each folder is scanned by a task of its own, so that a slow or hung disk delays no other folder.
+        """
+        if not self._have_first_scans_begun.is_set():  # A restart must not repeat the scan of every folder.
+            await wait_for_event(self._copies.watcher_ready, WATCHER_WAIT_SECONDS)
+            for path, copies in self._copies_by_folder().items():
+                self._first_scans[path] = asyncio.Event()
+                self._start_scan(path, partial(self._scan_first, path, copies))
+            self._have_first_scans_begun.set()
+        while True:
+            await asyncio.sleep(self._timings.rescan_seconds)
+            for path, copies in self._copies_by_folder().items():
+                if path not in self._busy_folders:
+                    self._start_scan(path, partial(self._scan_again, path, copies, scan_top_level))
+
+    def _copies_by_folder(self) -> dict[str, list[LiveCopy]]:
+        by_folder: dict[str, list[LiveCopy]] = {folder.path: [] for folder in self._copies.all_folders()}
+        for live in self._copies:
+            by_folder.setdefault(_folder_path(live), []).append(live)
+        return by_folder
+
+    def _start_scan(self, path: str, scan: AsyncCallback) -> None:
+        self._busy_folders.add(path)
+        task = self._tasks.supervise(f"the scan of {path or 'the shared files'}", scan, scope=path)
+        task.add_done_callback(lambda _: self._busy_folders.discard(path))
+
+    async def _scan_first(self, path: str, copies: Sequence[LiveCopy]) -> None:
+        await self.scan_all(copies, skips_locked=True)
+        self._first_scans[path].set()
+
+    async def _scan_again(
+        self, path: str, copies: Sequence[LiveCopy], scan_top_level: Callable[[FolderConfig], Awaitable[None]]
+    ) -> None:
+        """Scan the working copies of one folder that are due, and then pause.
 
         A watched working copy is scanned only hourly while it is quiet. A burst of events can overflow the kernel's
         queue, so any activity is followed by a scan in the next round.
         """
-        if not self.first_scan_done.is_set():  # A restart must not repeat the scan of every folder.
-            await wait_for_event(self._copies.watcher_ready, WATCHER_WAIT_SECONDS)
-            await self.scan_all(self._copies, skips_locked=True)
-            self.first_scan_done.set()
-        pause_seconds = pause_seconds_min = self._timings.rescan_seconds
-        while True:
-            await asyncio.sleep(pause_seconds)
-            started_at = time.monotonic()
-            due = [
-                live
-                for live in self._copies
-                # A first scan is running, or follows the running step. A second one would only slow it down.
-                if not (live.lock.locked() and live.local.disk.presence is Presence.UNKNOWN)
-                if not (live.local.is_quiet and self._is_watched(live))
-                or started_at - live.local.scanned_at > PAUSE_SECONDS_MAX
-            ]
-            await self.scan_all(due, skips_locked=True)
-            await after_round()
-            # Pause for a multiple of the scan's duration, which bounds the load that a large folder causes.
-            seconds = self._timings.rescan_pause_factor * (time.monotonic() - started_at)
-            pause_seconds = max(pause_seconds_min, min(seconds, PAUSE_SECONDS_MAX))
+        started_at = time.monotonic()
+        due = [
+            live
+            for live in copies
+            # A first scan is running, or follows the running step. A second one would only slow it down.
+            if not (live.lock.locked() and live.local.disk.presence is Presence.UNKNOWN)
+            if not (live.local.is_quiet and self._is_watched(live))
+            or started_at - live.local.scanned_at > PAUSE_SECONDS_MAX
+        ]
+        await self.scan_all(due, skips_locked=True)
+        for folder in self._copies.all_folders():
+            if folder.path == path:
+                await scan_top_level(folder)
+        # Pause for a multiple of the scan's duration, which bounds the load that a large folder causes.
+        seconds = self._timings.rescan_pause_factor * (time.monotonic() - started_at)
+        await asyncio.sleep(min(seconds, PAUSE_SECONDS_MAX - self._timings.rescan_seconds))
+
+
+def _folder_path(live: LiveCopy) -> str:
+    folder = live.synced_folder
+    return folder.path if folder is not None else ""
 
 
 def _save_file_states(index: Index, copy: WorkingCopy, rows: Mapping[str, Row]) -> None:

@@ -11,7 +11,6 @@ import asyncio
 import logging
 import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -67,6 +66,7 @@ class Watcher:
     _tasks: Supervisor
     _timings: Timings
     _roots: dict[FolderConfig, _Root] | None = field(default_factory=dict)  # None forces new watches.
+    _lookups: dict[FolderConfig, asyncio.Task[_Root | None]] = field(default_factory=dict)  # Unanswered ones.
     # The scans that are running in the background, and whether each has been requested again since it began.
     _scans: dict[tuple[_FolderScan, FolderConfig], bool] = field(default_factory=dict)
 
@@ -78,19 +78,43 @@ class Watcher:
             while True:
                 self._copies.folders_changed.clear()
                 watched = [folder for folder in self._copies.all_folders() if folder.mode != "receive-only"]
-                found = await asyncio.to_thread(_find_roots, watched) if watched else {}
-                if found != self._roots:
+                found = await self._find_roots(watched)
+                # A folder whose disk does not respond keeps its watches, but new ones would block the event loop.
+                is_changed = self._roots is None or any(
+                    found.get(folder) != self._roots.get(folder)
+                    for folder in (*found, *self._roots)
+                    if folder not in self._lookups
+                )
+                if is_changed:
                     await cancel_and_wait(*tasks)
                     self._roots = found
                     tasks = await self._start_watches(found)
                     for folder in watched:
-                        if folder not in found:  # Its directory has disappeared.
+                        if (
+                            folder not in found
+                        ):  # Its directory has disappeared, or its disk does not respond.
                             self._scan_in_background(self._catch_up_soon, folder)
                 if not self._copies.folders_changed.is_set():
                     self._copies.watcher_ready.set()
                 await wait_for_event(self._copies.folders_changed, CHECK_SECONDS if watched else None)
         finally:
             await cancel_and_wait(*tasks)
+
+    async def _find_roots(self, folders: Sequence[FolderConfig]) -> dict[FolderConfig, _Root]:
+        """Return the directory to watch for each folder that has one, and whose disk responds."""
+        started = {
+            folder: self._tasks.start(asyncio.to_thread(_find_root, folder))
+            for folder in folders
+            if folder not in self._lookups
+        }
+        self._lookups = {folder: started.get(folder) or self._lookups[folder] for folder in folders}
+        if started:
+            await asyncio.wait(started.values(), timeout=self._timings.disk_probe_seconds)
+        roots = {}
+        for folder in folders:
+            if self._lookups[folder].done() and (root := self._lookups.pop(folder).result()) is not None:
+                roots[folder] = root
+        return roots
 
     async def _start_watches(self, roots: Mapping[FolderConfig, _Root]) -> list[asyncio.Task[None]]:
         """Start a task for each kind of root, because `awatch` is either recursive or not for all of its paths."""
@@ -233,7 +257,7 @@ class Watcher:
 
     async def _catch_up(self, folder: FolderConfig) -> None:
         """Find the changes in a folder that no event has reported."""
-        await wait_for_event(self._scanner.first_scan_done)  # Until then, every working copy looks unwatched.
+        await self._scanner.wait_for_first_scan(folder)  # Until then, every working copy looks unwatched.
         await self._scan_top_level(folder)
         await self._scanner.catch_up(self._copies.in_folder(folder))
 
@@ -247,13 +271,12 @@ def _may_need_repair(copy: WorkingCopy, folder: FolderConfig, paths: Iterable[st
     )
 
 
-def _find_roots(folders: Iterable[FolderConfig]) -> dict[FolderConfig, _Root]:
-    """Return the directory to watch for each folder. Blocks."""
-    roots = {}
-    for folder in folders:
-        path = Path(folder.path)
-        with suppress(OSError):
-            # Editors save a file by replacing it, which only its parent directory reports.
-            root = path if path.is_dir() else path.parent
-            roots[folder] = _Root(str(root), root == path, root.stat().st_ino, reports_all_changes(root))
-    return roots
+def _find_root(folder: FolderConfig) -> _Root | None:
+    """Return the directory to watch for a folder, or None if it has none. Blocks."""
+    path = Path(folder.path)
+    try:
+        # Editors save a file by replacing it, which only its parent directory reports.
+        root = path if path.is_dir() else path.parent
+        return _Root(str(root), root == path, root.stat().st_ino, reports_all_changes(root))
+    except OSError:
+        return None

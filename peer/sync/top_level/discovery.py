@@ -87,10 +87,6 @@ class TopLevel:
                 if not has_member((*copies.for_share(folder.group, head.file_id), *copies.at(path))):
                     copies.create(folder.group, head.name, Path(path), head)
 
-    async def scan_all(self) -> None:
-        for folder in list(self._copies.folders.values()):
-            await self.scan(folder)
-
     async def scan(self, folder: FolderConfig) -> None:
         """Check that a group folder is available. In a two-way folder, also find new, renamed and deleted shares."""
         copies = self._copies

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from peer.sync.scan.comparison import Comparison
 from peer.sync.state.local_state import Observation
@@ -28,22 +29,22 @@ WATCHFUL = fast(rescan_seconds=3600, watchdog_seconds=0.25, disk_probe_seconds=0
 
 
 class HungDisk:
-    """Blocks the listing of the directories below `path`, as an unreachable network disk does."""
+    """Blocks the listing and the examination of everything below `path`, as an unreachable network disk does."""
 
     def __init__(self) -> None:
         self.path = ""
         self.responds = threading.Event()
 
-    def call(self, function: Callable[[Any], Any], path: Any = ".") -> Any:
+    def call(self, function: Callable[..., Any], path: Any = ".", **options: Any) -> Any:
         if self.path and str(path).startswith(self.path):
             self.responds.wait()
-        return function(path)
+        return function(path, **options)
 
 
 @pytest.fixture
 def hung_disk(devices: Devices, monkeypatch: pytest.MonkeyPatch) -> Iterator[HungDisk]:
     disk = HungDisk()
-    for name in ("scandir", "listdir"):
+    for name in ("scandir", "listdir", "stat"):
         monkeypatch.setattr(os, name, partial(disk.call, getattr(os, name)))
     yield disk
     disk.responds.set()
@@ -108,8 +109,9 @@ async def test_a_failing_scan_is_named_and_retried_and_delays_no_other_folder(
 async def test_a_hung_scan_is_named(devices: Devices, tmp_path: Path, hung_disk: HungDisk) -> None:
     ana = await devices.add("ana", timings=WATCHFUL)
     await add_folders(ana, tmp_path, "nas")
+    write(tmp_path / "prepared", second="2")
     hung_disk.path = str(tmp_path / "nas/folder/new")
-    write(tmp_path / "nas/folder", {"new/second": "2"})
+    (tmp_path / "prepared").rename(hung_disk.path)
     report = await eventually(
         lambda: report_of(ana, "nas"), lambda report: "waiting for a disk" in report.reason
     )
@@ -133,6 +135,27 @@ async def test_status_and_other_folders_do_not_wait_for_a_hung_disk(
     await until_published(ana, "boats/local", "second")
     hung_disk.responds.set()
     await until_state(ana, "nas", SyncState.UP_TO_DATE)
+
+
+async def test_a_disk_that_hangs_during_the_start_delays_no_other_folder(
+    devices: Devices, tmp_path: Path, hung_disk: HungDisk
+) -> None:
+    ana = await devices.add("ana", timings=replace(WATCHFUL, first_scan_wait_seconds=0.1))
+    await add_folders(ana, tmp_path, "nas", "local")
+    await ana.stop()
+    write(tmp_path / "nas/folder", second="2")
+    hung_disk.path = str(tmp_path / "nas")
+    await ana.start()
+    await until(lambda: is_watching(os.getpid(), tmp_path / "local/folder/sub"))
+    write(tmp_path / "local/folder", second="2")
+    await until_published(ana, "boats/local", "second")
+    await eventually(
+        ana.status, lambda status: any(hung_disk.path in problem for problem in status.daemon_problems)
+    )
+    await until_state(ana, "local", SyncState.UP_TO_DATE)
+    hung_disk.responds.set()
+    await until_published(ana, "boats/nas", "second")
+    await until(lambda: is_watching(os.getpid(), tmp_path / "nas/folder/sub"))
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="optional: other systems reject such a name")
