@@ -11,7 +11,6 @@ import asyncio
 import os
 import socket
 from collections.abc import Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import partial
 
@@ -52,6 +51,7 @@ from peer.storage.store import Store
 from peer.storage.threads import FileThreads
 from peer.storage.trash import Trash
 from peer.strategy import events as ev
+from peer.supervision.jobs import JobPool
 from peer.supervision.supervisor import Supervisor
 from peer.supervision.watchdog import Watchdog
 from peer.swarm.authorization import Authorizer
@@ -97,7 +97,7 @@ class Engine:
         clock = ClusterClock()
         self.authorizer = Authorizer(wall_ms=clock.now_ms)
         threads = (os.cpu_count() or 1) + 2  # Some threads are always waiting for the disk.
-        self.piece_threads = ThreadPoolExecutor(threads, thread_name_prefix="pieces")
+        self.piece_threads = JobPool(threads, thread_name_prefix="pieces")
         self.file_threads = FileThreads(threads)
         self.scan_threads = FileThreads(threads)
         self.peer_client = PeerClient(tls=identity.client_context)
