@@ -79,6 +79,9 @@ class Scrubber:
                     pass
             except OSError as error:
                 log.warning("cannot check %s: %s", share.directory.path, error.strerror)
+            except BaseException:
+                inventory.suspects |= suspects  # A restart checks them.
+                raise
         return scan_seconds
 
     async def run_scrubs(self) -> None:
