@@ -22,6 +22,7 @@ from trimaran.settings import HomeOptions
 log = logging.getLogger("trimaran.peer")
 
 RESTART_INTERVAL_SECONDS: Final = 600.0
+LOGGING_SECONDS_MAX: Final = 3.0  # How long an overdue exit waits for its last messages to be written.
 # The monotonic time of the latest restart. It is not saved in the home, whose disk may be full.
 _RESTARTED_AT_VARIABLE: Final = "TRIMARAN_RESTARTED_AT"
 
@@ -66,6 +67,8 @@ class ExitDeadline:
             self._timer.cancel()
 
     def _expire(self, loop: asyncio.AbstractEventLoop) -> None:
+        # The log may be on the disk that hangs.
+        threading.Timer(LOGGING_SECONDS_MAX, os._exit, [Exit.UNEXPECTED]).start()
         remaining = self._watchdog.watched.copy()
         names = [watched.name for watched in remaining if watched.task.cancelling() and not watched.is_stop]
         if not names:
