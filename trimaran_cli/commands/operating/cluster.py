@@ -216,7 +216,10 @@ async def confirm_access(
     async with operator_client(common, operator) as client:
         entries = (await client.list_access()).entries
         out.note("These have access:", *(f"  {entry}" for entry in entries))
-        hint = "Remove each entry that must not have access."
+        hint = (
+            "Members and keys can read a group's files. Remove those that must not, with "
+            f"`{command_line('member remove')}`, `{command_line('key revoke')}` or `{command_line('device remove')}`."
+        )
         if not yes and not sys.stdin.isatty():
             raise usage_error(
                 "The access list needs your confirmation. Nothing was done.", f"{hint} Then add --yes."
