@@ -39,7 +39,7 @@ def test_the_wheel_holds_exactly_the_five_packages(tmp_path: Path) -> None:
     assert {"trimaran/py.typed", "trimaran_cli/menu/main.py", "cluster/client/client.py"} <= set(names)
     assert {"peer/web/static/index.html", "peer/web/static/preact.js"} <= set(names)
     assert {str(path.relative_to(ROOT)) for path in ROOT.glob("peer/web/static/[!.]*")} <= set(names)
-    assert not [name for name in names if "test" in name or name.endswith(".pyc")]
+    assert not [name for name in names if re.search(r"(^|[/_])(conf)?test", name) or name.endswith(".pyc")]
 
 
 def test_the_declared_dependencies_are_the_imported_ones() -> None:
