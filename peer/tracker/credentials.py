@@ -228,9 +228,13 @@ class Credentials:
     def renew_due(self, groups: Iterable[str]) -> None:
         """Start background renewals of the credentials that are due, and report expired tokens to `events`."""
         for group in groups:
-            if self.token(group) is None and group not in self._expired:
+            has_token = self.token(group) is not None
+            if not has_token and group not in self._expired:
                 self._expired.add(group)
                 self._events.token_expired(group)
+            elif has_token and group in self._expired:  # The clock was ahead, and has been corrected.
+                self._expired.discard(group)
+                self._events.token_renewed(group)
             if self.login_error is None and group not in self._renewing and self._is_renewal_due(group):
                 self._renewing.add(group)
                 self._tasks.start(self._try_to_renew_token(group))

@@ -161,6 +161,18 @@ async def test_a_download_continues_while_the_tokens_are_valid(devices: Devices,
         await row_when(ben, lambda row: row.state is State.DOWNLOADING and row.done_bytes > before.done_bytes)
 
 
+async def test_a_download_continues_when_a_corrected_clock_makes_its_token_valid_again(
+    devices: Devices, tmp_path: Path
+) -> None:
+    async with download_without_trackers(devices, tmp_path) as (_, ben):
+        ben.set_clock_ahead(3600)
+        waiting = await row_when(ben, lambda row: row.reason_code == "token-expired")
+        ben.set_clock_ahead(0)
+        await row_when(
+            ben, lambda row: row.state is State.DOWNLOADING and row.done_bytes > waiting.done_bytes
+        )
+
+
 async def test_a_download_waits_while_its_token_cannot_be_renewed(devices: Devices, tmp_path: Path) -> None:
     async with download_without_trackers(devices, tmp_path) as (ada, ben):
         for device in (ada, ben):
