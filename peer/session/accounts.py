@@ -185,6 +185,7 @@ class AccountSession:
         """End the login. Return the cluster's revision, or 0 if nothing had to be revoked."""
         sign_in = self._require_sign_in()
         # A stolen tracker or a wrong clock can leave a position that no restore of the trackers reaches.
+        previous_position = self._position.text
         self._position.reset()
         if is_key_user(sign_in.user):  # The key stays valid, so the trackers have nothing to revoke.
             await asyncio.to_thread(delete_login, self._home.folder)
@@ -198,6 +199,7 @@ class AccountSession:
             revision = done.revision
         except TrackerError as error:
             if error.code != "unauthenticated":  # This code means that the login has already ended.
+                self._position.advance(previous_position)  # The device stays logged in.
                 raise translate_tracker_error(error) from error
             revision = 0
         await self._set_sign_in(None)

@@ -14,8 +14,9 @@ from testkit.files import arrives, read, write
 from testkit.peers.devices import Device, Devices
 from testkit.peers.replicas import Crew, stored_contents
 from testkit.peers.synced_notes import SHARE, directory_of, edit, start_syncing, until_current
-from testkit.trackers.in_memory import PASSWORD
+from testkit.trackers.in_memory import PASSWORD, reachable, unreachable
 from testkit.waiting import eventually, until
+from trimaran.errors import TrimaranError
 from trimaran.reports import SyncState
 
 pytestmark = pytest.mark.slow
@@ -136,6 +137,12 @@ async def test_a_logout_discards_a_false_position(devices: Devices) -> None:
     # A stolen tracker can send any position.
     ana.internals.session._position.advance(str(Position(revision=10**17, signature="0" * 32)))
     assert "gone back in time" in ((await ana.status()).rollback_warning or "")
+    await unreachable(devices.trackers)
+    with pytest.raises(TrimaranError):
+        await ana.call(lambda client: client.account.logout())
+    await reachable(devices.trackers)
+    await eventually(ana.status, lambda status: status.rollback_warning)
+
     await ana.call(lambda client: client.account.logout())
     await ana.login(PASSWORD)
     await ana.restart()
