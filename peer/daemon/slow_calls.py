@@ -43,8 +43,8 @@ class WaitSampler:
         if not previous or stack.is_in(idle):
             return ""
         # A call that merely polls is in another frame each time.
-        lasting = [frame for frame in reversed(stack.frames) if frame in previous]
-        cause = next((_CAUSES[frame.f_code] for frame in lasting if frame.f_code in _CAUSES), "")
+        unchanged = [frame for frame in reversed(stack.frames) if frame in previous]
+        cause = next((_CAUSES[frame.f_code] for frame in unchanged if frame.f_code in _CAUSES), "")
         if problems := self._watchdog.problems():
             return f"Still waiting. The daemon has a problem: {problems[0]}."
         if not cause and self._reports_progress:

@@ -69,7 +69,7 @@ async def _run_once(watched: WatchedTask, service: AsyncCallback) -> str | None:
         if interruption.expired():
             return "has hung, and is being restarted"
         failure = f"has failed, and is being restarted: {_describe(error)}"
-        # A lasting failure is logged only once.
+        # A persistent failure is logged only once.
         if failure != watched.failure or time.monotonic() > watched.failure_expires_at + HEALTHY_SECONDS:
             if isinstance(error, OSError):  # The cause is outside the program, such as a full disk.
                 log.warning("%s %s", watched.name, failure)

@@ -131,7 +131,7 @@ async def test_a_service_that_fails_while_it_is_cancelled_is_not_restarted(tasks
     assert task.cancelled()
 
 
-async def test_a_lasting_failure_stays_named_and_is_logged_once(
+async def test_a_persistent_failure_stays_named_and_is_logged_once(
     tasks: Supervisor, caplog: pytest.LogCaptureFixture
 ) -> None:
     starts = []
