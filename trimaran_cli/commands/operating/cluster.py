@@ -218,7 +218,7 @@ async def confirm_access(
         out.note("These have access:", *(f"  {entry}" for entry in entries))
         hint = (
             "Members and keys can read a group's files. Remove those that must not, with "
-            f"`{command_line('member remove')}`, `{command_line('key revoke')}` or `{command_line('device remove')}`."
+            f"`{command_line('member remove', 'GROUP', 'USER')}` or `{command_line('key revoke', 'GROUP', 'NAME')}`."
         )
         if not yes and not sys.stdin.isatty():
             raise usage_error(
