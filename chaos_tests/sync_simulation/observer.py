@@ -174,16 +174,21 @@ class Observer:
     async def check_status(self, device: Device) -> None:
         """Check that a device that differs from the head, and has had time to notice, is not "up to date"."""
         head = device.known_head()
-        differences = self._differences(device, head) if head else []
-        seconds = _NOTICE_SECONDS if device.publishes else _NOTICE_SECONDS + 2 * TIMINGS.rescan_seconds
-        if LOOP.now - device.edited_at < seconds:
-            differences = [path for path in differences if not _is_edited(device, path)]
+        differences = self._noticeable_differences(device, head) if head else []
         if head is None or not differences:
             return
         status = await device.status()
         if status and status.sync_state is SyncState.UP_TO_DATE and device.known_head() == head:
-            for path in sorted(set(differences) & set(self._differences(device, head))):
+            for path in sorted(set(differences) & set(self._noticeable_differences(device, head))):
                 self._trace.fail("false status", f"{device.name} differs from @{head.version} at {path}")
+
+    def _noticeable_differences(self, device: Device, head: t.FileView) -> list[str]:
+        """Return the differences from the head, except for edits that the daemon has had no time to notice."""
+        differences = self._differences(device, head)
+        seconds = _NOTICE_SECONDS if device.publishes else _NOTICE_SECONDS + 2 * TIMINGS.rescan_seconds
+        if LOOP.now - device.edited_at < seconds:
+            return [path for path in differences if not _is_edited(device, path)]
+        return differences
 
     # --- Liveness ---
 
