@@ -18,6 +18,7 @@ from cluster.service.problems import ProblemError
 from state_machine.commands import AnyCommand, RecoverFromRollback
 from state_machine.limits import TOKEN_LIFETIME_SECONDS_MAX
 from state_machine.machine import StateMachine
+from state_machine.state.state import State
 
 log = logging.getLogger("cluster.service")
 
@@ -65,8 +66,7 @@ class RollbackDetector:
             raise ProblemError(kinds.ROLLED_BACK, detail)
 
     def _is_lost(self, position: Position) -> bool:
-        state = self.machine.state
-        return state.timelines.is_lost(position.revision, state.revision)
+        return _is_position_lost(self.machine.state, position)
 
     def _is_signed(self, position: Position) -> bool:
         return hmac.compare_digest(position.signature, self._signature(position))
@@ -94,3 +94,7 @@ class RollbackDetector:
     def _signature(self, position: Position) -> str:
         message = str(position._replace(signature="")).encode()
         return hmac.digest(self.authority.position_key, message, "sha256")[:16].hex()
+
+
+def _is_position_lost(state: State, position: Position) -> bool:
+    return state.timelines.is_lost(position.revision, state.revision)
