@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import asyncio
 import errno
-import logging
 import re
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager, nullcontext, suppress
@@ -48,8 +47,6 @@ from trimaran.hints import command_line
 from trimaran.home import has_tracker, lock_holder, saved_ca_path, tracker_folder
 from trimaran.ownership import reject_foreign_owner
 from trimaran.settings import HomeOptions
-
-log = logging.getLogger("trimaran.background")
 
 FIRST_PORT = 7000
 FOLDER_NOTE = "tracker-folder"  # A file in the home that contains the path of a node's data folder.

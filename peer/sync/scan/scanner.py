@@ -6,7 +6,6 @@ A scan holds the working copy's lock, so it never sees a half-applied update. It
 from __future__ import annotations
 
 import asyncio
-import logging
 import math
 import os
 import time
@@ -32,8 +31,6 @@ from peer.sync.scan.comparison import Comparison
 from peer.sync.state.copies import LiveCopy, WorkingCopies
 from peer.sync.state.local_state import Observation
 from peer.sync.state.relocation import check_marker
-
-log = logging.getLogger("trimaran.peer.sync")
 
 PAUSE_SECONDS_MAX: Final = 3600.0
 COPIES_PER_JOB: Final = 100  # Handing a job to a thread costs more than scanning a small working copy.
