@@ -51,7 +51,7 @@ test-tools: $(VENV)/.test-tools $(VENV)/axe/.installed ## Install the Python and
 test-slow: test-tools ## Run the remaining tests. Some need root, npm or Chromium.
 	$(PYTEST) -m "slow and not long"
 
-test-long: test-tools ## Run the tests that are too expensive for CI (about an hour). Some need root and other programs.
+test-long: test-tools ## Run the tests that are too expensive for CI. Some need root and other programs.
 	$(PYTEST) -m long $(ARGS)
 
 test-wheel: setup ## Run the wheel with the newest and the oldest dependencies. PYTHONS="python3.12 python3.14" tests others.
