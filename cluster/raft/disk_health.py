@@ -145,6 +145,8 @@ class DiskHealth:
         if disk_state is self._disk_state:
             return
         self._disk_state = disk_state
+        # The report must precede a leadership transfer, or the successor would count this node as working.
+        self._report_at = -math.inf
         if disk_state is DiskState.STALLED:
             log.error(
                 "the disk is stalled: a write has taken %.0f s, so this node is not ready until the disk recovers",

@@ -109,6 +109,20 @@ def test_a_leader_with_a_stalled_disk_hands_over_once(size: int, delay_seconds: 
     assert cluster.status(other).term == term + 1
 
 
+@pytest.mark.parametrize("offset_seconds", [0.0, 0.06, 0.12, 0.18])
+def test_the_successor_knows_of_the_stall_when_it_takes_over(offset_seconds: float) -> None:
+    cluster = Cluster()
+    stalled = cluster.leader()
+    # An earlier slow write starts the periodic reports, so that the stall can begin between two of them.
+    cluster.delay(1.5, stalled)
+    assert cluster.write(stalled)
+    cluster.advance(5 + offset_seconds)
+    cluster.delay(FROZEN, stalled)
+    assert cluster.write(stalled)
+    cluster.until(lambda: cluster.has_leader() and cluster.leader() != stalled, 10)
+    assert cluster.disks(cluster.leader())[stalled] == "stalled"
+
+
 def test_a_leaders_disk_that_is_too_fast_to_count_as_stalled_delays_no_write() -> None:
     cluster = Cluster()
     leader = cluster.leader()
