@@ -24,7 +24,7 @@ from peer.tracker.swarm_listeners import Listener
 
 from .loop import patch
 
-_TRACKER_TASKS: Final = ("heartbeat", "catch up", "renewal", "expiry", "sweep", "keys")
+_TRACKER_TASKS: Final = ("heartbeat", "catch up", "renewal", "expiry", "sweep", "keys", "cleanup")
 
 
 def install() -> None:
