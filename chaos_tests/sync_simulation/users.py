@@ -33,6 +33,10 @@ class Users:
         self._large_rate = generator.choice((0.0, 0.0, 0.3))
         self.last_saved = "a"  # The shared path that other devices are most likely to be updating.
 
+    def turn_to_any_file(self) -> None:
+        """Choose at random which shared file is the much-edited one from now on."""
+        self.last_saved = self._random.choice(_SHARED_PATHS)
+
     def edit(self, device: Device) -> None:
         """Make one random change, unless a hook is running."""
         if device.is_deploying:

@@ -316,11 +316,17 @@ class World:
             self._disconnect(device)
         await self._roll_back(owner)
         await self._recover(owner)
+        self._users.turn_to_any_file()  # Otherwise nearly every lost edit would become a conflict.
         for _count in range(self._random.randint(1, 3)):
             self._users.edit(owner)
             await self._work(owner)
         if self._has_published[owner.name].is_set():
             self._trace.event(owner.name, "publishes before the rollback is noticed")
+        # A one-way folder that returns first finds a head without the work that it has already received.
+        for device in self._devices:
+            if not device.publishes and self._random.random() < 0.7:
+                await self._recover(device)
+                await asyncio.sleep(self._random.random() * _PUBLISH_SECONDS)
 
     async def _restart_tracker(self, _: Device) -> None:
         self._trace.event("tracker", "restarts")

@@ -38,6 +38,7 @@ def test_every_promised_state_is_restored_after_a_month(days: int, saves: int) -
 
 
 @pytest.mark.long
+@pytest.mark.timeout(3600)  # A change of the product changes the runs, so each bug may need a new search.
 def test_all_planted_bugs_are_found() -> None:
     simulate("--plant")
 
