@@ -64,12 +64,16 @@ class Stalls:
 
 
 def _disable_periodic_scan() -> None:
+    """Leave the periodic scan only to receive-only folders, which have no watcher."""
     scan_all = Scanner.scan_all
 
     async def scan_unless_periodic(
         scanner: Scanner, copies: Iterable[LiveCopy], *, skips_locked: bool = False
     ) -> None:
-        if not skips_locked:  # Only periodic scans skip locked working copies.
-            await scan_all(scanner, copies, skips_locked=skips_locked)
+        if skips_locked:  # Only periodic scans skip locked working copies.
+            copies = [
+                live for live in copies if live.synced_folder and live.synced_folder.mode == "receive-only"
+            ]
+        await scan_all(scanner, copies, skips_locked=skips_locked)
 
     patch(Scanner, scan_all=scan_unless_periodic)
