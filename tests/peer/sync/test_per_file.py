@@ -322,7 +322,9 @@ async def test_an_edit_does_not_wait_long_for_a_conflicting_file(team: Team, obs
 async def test_the_edit_of_a_single_file_does_not_wait_for_a_conflicting_version(
     devices: Devices, tmp_path: Path, obstacle: str
 ) -> None:
-    ana, cy = await devices.add("ana"), await devices.add("cy")
+    ana = await devices.add("ana")
+    # If Cy gave up on Ben's manifest after its restart, Cy's edit would keep the name instead.
+    cy = await devices.add("cy", timings=fast(unavailable_seconds=60))
     ben = await devices.add("ben", timings=fast(conflict_seconds=0.5))
     folders = anas, bens, cys = [tmp_path / name for name in ("anas", "bens", "cys")]
     await ana.sync.add("boats", write(anas, deck="first"))
