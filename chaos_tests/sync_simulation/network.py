@@ -82,13 +82,6 @@ class Endpoint(asyncio.Transport):
             if not segment:
                 self._protocol.eof_received()
                 self.close()
-            elif isinstance(self._protocol, asyncio.BufferedProtocol):
-                buffer = memoryview(self._protocol.get_buffer(-1))
-                count = min(len(buffer), len(segment))
-                buffer[:count] = segment[:count]
-                if count < len(segment):
-                    self._received.appendleft(segment[count:])
-                self._protocol.buffer_updated(count)
             else:
                 self._protocol.data_received(segment)
 
@@ -100,6 +93,9 @@ class Endpoint(asyncio.Transport):
             LOOP.call_soon(self._protocol.connection_lost, None, context=self.process.context)
 
     abort = close
+
+    def set_protocol(self, protocol: asyncio.BaseProtocol) -> None:
+        self._protocol = protocol
 
     def is_closing(self) -> bool:
         return self._is_closed

@@ -10,15 +10,13 @@ import random
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from contextlib import aclosing, suppress
 from pathlib import Path
-from typing import Any, BinaryIO
+from typing import BinaryIO
 from urllib.parse import urlsplit
-from weakref import WeakSet
 
 import aiohttp
-from aiohttp.connector import Connection
 
 from cluster.api.logins import Login
-from cluster.api.network.abort import abort
+from cluster.api.network.lifo_connector import LifoConnector
 from cluster.api.tasks import cancel_and_wait
 from cluster.api.types import Status, StatusResponse, WatchMessage
 from cluster.client.candidates import Candidates
@@ -57,35 +55,6 @@ def tracker_url(text: str) -> str:
             f"{text!r} is not a tracker's URL", code="bad-tracker-url", hint="like https://host:7000"
         )
     return f"https://{parts.netloc}"
-
-
-class LifoConnector(aiohttp.TCPConnector):
-    """A connector that reuses idle connections in LIFO order, so that surplus connections time out.
-
-    With aiohttp's FIFO order, a peer's periodic announces would keep three connections open. aiohttp has no
-    public setting for the order. If its internals change, FIFO order applies again and a unit test fails.
-    """
-
-    def __init__(self, **options: Any) -> None:
-        super().__init__(**options)
-        self._transports: WeakSet[asyncio.Transport] = WeakSet()
-
-    async def connect(self, *arguments: Any, **options: Any) -> Connection:
-        connection = await super().connect(*arguments, **options)
-        if connection.transport is not None:
-            self._transports.add(connection.transport)
-        return connection
-
-    def abort_connections(self) -> None:
-        """Abort all connections, whether idle or in use. Unlike after `close`, the connector stays usable."""
-        for transport in list(self._transports):
-            abort(transport)
-
-    def _get(self, *arguments: Any, **options: Any) -> Any:
-        with suppress(AttributeError, LookupError, TypeError):
-            if idle := self._conns.get(arguments[0]):
-                idle.rotate()  # aiohttp takes the first connection, so move the newest one to the front.
-        return super()._get(*arguments, **options)
 
 
 class TrackerPool:

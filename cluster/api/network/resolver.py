@@ -18,7 +18,8 @@ import aiohttp
 from aiohttp.abc import AbstractResolver, ResolveResult
 from aiohttp.connector import Connection
 
-from cluster.api.network.abort import abort, keep_abortable
+from cluster.api.network.abort import abort
+from cluster.api.network.lifo_connector import LifoConnector
 
 T = TypeVar("T")
 
@@ -37,16 +38,14 @@ async def connect_to_host(host: str, connect: Callable[[str], Awaitable[T]]) -> 
     return await connect(last)
 
 
-def peer_session(**options: Any) -> aiohttp.ClientSession:
-    """Return an HTTP client for peers' addresses, which does not reuse or limit its connections.
+def peer_session(connector: PeerConnector | None = None, **options: Any) -> aiohttp.ClientSession:
+    """Return an HTTP client for peers' addresses. Without a `connector`, it uses each connection only once.
 
     The buffers are small, because a hostile peer can fill those of hundreds of connections. `options` are passed
     to `aiohttp.ClientSession`.
     """
-    # With its cache, aiohttp never cancels a lookup, so the queue of lookups would grow without limit.
-    connector = _Connector(limit=0, force_close=True, resolver=_Resolver(), use_dns_cache=False)
     return aiohttp.ClientSession(
-        connector=connector,
+        connector=connector or _SingleUseConnector(force_close=True),
         cookie_jar=aiohttp.DummyCookieJar(),
         auto_decompress=False,
         max_headers=32,
@@ -56,7 +55,15 @@ def peer_session(**options: Any) -> aiohttp.ClientSession:
     )
 
 
-class _Connector(aiohttp.TCPConnector):
+class PeerConnector(LifoConnector):
+    """A connector that resolves names in this module's threads, and does not limit its active connections."""
+
+    def __init__(self, **options: Any) -> None:
+        # With its cache, aiohttp never cancels a lookup, so the queue of lookups would grow without limit.
+        super().__init__(limit=0, resolver=_Resolver(), use_dns_cache=False, **options)
+
+
+class _SingleUseConnector(PeerConnector):
     async def connect(self, *arguments: Any, **options: Any) -> Connection:
         """Return a connection that is aborted after use.
 
@@ -64,7 +71,6 @@ class _Connector(aiohttp.TCPConnector):
         """
         connection = await super().connect(*arguments, **options)
         if (transport := connection.transport) is not None:
-            keep_abortable(transport)
             connection.add_callback(lambda: abort(transport))
         return connection
 

@@ -8,7 +8,7 @@ import aiohttp
 from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
-from cluster.client.tracker_pool import LifoConnector
+from cluster.api.network.lifo_connector import LifoConnector
 
 
 async def test_spare_connections_stay_idle() -> None:

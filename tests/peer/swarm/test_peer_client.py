@@ -14,6 +14,7 @@ import pytest
 
 from cluster.api.tasks import cancel_and_wait
 from peer.strategy.bandwidth import RateLimiter
+from peer.strategy.events import Failure
 from peer.swarm.address_order import answering_first
 from peer.swarm.client import Endpoint, FetchError, PeerClient, Request, Response
 from testkit.logins import peer_key
@@ -38,6 +39,7 @@ class Peer:
 
     async def talk(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.opened += 1
+        self.writer = writer
         with suppress(asyncio.IncompleteReadError, ConnectionError):
             while True:
                 await reader.readuntil(b"\r\n\r\n")
@@ -49,7 +51,8 @@ class Peer:
 
 @pytest.fixture
 async def peer() -> AsyncIterator[tuple[Peer, PeerClient, Endpoint]]:
-    peer, client = Peer(), PeerClient(tls=lambda: peer_client_tls(peer_key("ben")))
+    tls = peer_client_tls(peer_key("ben"))
+    peer, client = Peer(), PeerClient(tls=lambda: tls)
     server = await asyncio.start_server(peer.talk, "127.0.0.1", 0, ssl=peer_server_tls(peer_key("ada")))
     port = server.sockets[0].getsockname()[1]
     yield peer, client, Endpoint("p", (f"https://127.0.0.1:{port}",))
@@ -131,6 +134,51 @@ async def test_unrequested_bytes_close_the_connection(
     assert server.opened == 2
 
 
+async def test_an_idle_connection_does_not_queue_responses(peer: tuple[Peer, PeerClient, Endpoint]) -> None:
+    """aiohttp would keep any number of them in memory."""
+    server, client, endpoint = peer
+    await client.request(endpoint, request_into(bytearray(len(BODY))))
+    server.writer.write(b"HTTP/1.1 204 No Content\r\n\r\n")
+    await until(lambda: server.closed)
+
+
+async def test_a_connection_is_not_reused_for_another_peer_at_the_same_address(
+    peer: tuple[Peer, PeerClient, Endpoint],
+) -> None:
+    """A relay has one address for all of its peers, and only the TLS handshake checks the peer id."""
+    server, client, endpoint = peer
+    for target in [endpoint, Endpoint("other", endpoint.addresses)] * 2:
+        await client.request(target, request_into(bytearray(len(BODY))))
+    assert server.opened == 2
+
+
+@pytest.mark.parametrize(
+    "head",
+    [
+        b"HTTP/1.1 404 No\r\nX: " + b"y" * 2000 + b"\r\n",
+        b"HTTP/1.1 404 No\r\n" + b"X: y\r\n" * 100,
+        b"HTTP/1.1 200 OK\r\nTrimaran-Piece: seven\r\n",
+        b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n",
+        b"HTTP/1.1 204 No Content\r\nContent-Length: 3\r\n",
+    ],
+    ids=["long header", "many headers", "bad piece", "chunked", "length without a body"],
+)
+async def test_unacceptable_headers_are_rejected(
+    peer: tuple[Peer, PeerClient, Endpoint], head: bytes
+) -> None:
+    server, client, endpoint = peer
+    server.answer = head + b"\r\n"
+    with pytest.raises(FetchError) as raised:
+        await client.request(endpoint, request_into(bytearray(len(BODY))))
+    assert raised.value.failure is Failure.MALFORMED
+
+
+async def test_a_redirect_is_not_followed(peer: tuple[Peer, PeerClient, Endpoint]) -> None:
+    server, client, endpoint = peer
+    server.answer = b"HTTP/1.1 307 Moved\r\nLocation: /other\r\nContent-Length: 0\r\n\r\n"
+    assert (await client.request(endpoint, request_into(bytearray()))).status == 307
+
+
 @pytest.mark.skipif(sys.platform != "linux", reason="relies on the length of Linux's queue")
 async def test_an_unresponsive_address_does_not_delay_the_next_one(
     peer: tuple[Peer, PeerClient, Endpoint],
@@ -153,8 +201,8 @@ async def test_a_better_address_is_tried_once_the_last_used_one_is_forgotten(
     monkeypatch.setattr("peer.swarm.client.REMEMBERED_SECONDS", 60 if is_remembered else 0)
     monkeypatch.setattr("peer.swarm.address_order.HEAD_START_SECONDS", 10)
     relay, client, endpoint = peer
+    relay.answer = relay.answer.replace(b"OK\r\n", b"OK\r\nConnection: close\r\n", 1)
     await client.request(endpoint, request_into(bytearray(len(BODY))))
-    await client.close()
     await relay.ended.wait()
     with closing(
         await asyncio.start_server(Peer().talk, "127.0.0.1", 0, ssl=peer_server_tls(peer_key("ada")))
@@ -180,7 +228,7 @@ async def test_the_oldest_idle_connections_are_closed(
     peer: tuple[Peer, PeerClient, Endpoint], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A member can register ever new peers that never close a connection."""
-    monkeypatch.setattr("peer.swarm.client.IDLE_CONNECTIONS_MAX", 3)
+    monkeypatch.setattr("peer.swarm.keep_alive.IDLE_CONNECTIONS_MAX", 3)
     server, client, endpoint = peer
     for number in range(10):
         for target in (endpoint, Endpoint(f"fake{number}", endpoint.addresses)):
