@@ -71,8 +71,11 @@ async def _hash_pieces(
 
     def hash_piece(index: int, _: OnRead) -> bytes:
         digest = hashlib.sha1()  # noqa: S324 - BEP 3 requires SHA-1
-        for number, start, end in manifest.files_in(*manifest.piece_range(index)):
-            data = store.read_range(group, manifest.files[number], start, end)
+        start, end = manifest.piece_range(index)
+        for _number, file_start, file in manifest.files_in(start, end):
+            data = store.read_range(
+                group, file, max(0, start - file_start), min(file.size_bytes, end - file_start)
+            )
             if data is None:
                 raise _source_changed_error(link)
             digest.update(data)

@@ -59,7 +59,7 @@ def piece_priorities(manifest: Manifest, numbers: Iterable[int]) -> list[PieceSe
     """
     pieces_min = max(PRIORITY_PIECES_MIN, manifest.pieces // PRIORITIES_MAX)
     groups: list[set[int]] = [set()]
-    for pieces in sorted(dict.fromkeys(map(manifest.pieces_of_file, numbers)), key=len):
+    for pieces in sorted(dict.fromkeys(manifest.pieces_of_files(numbers)), key=len):
         # A file starts a new set if it would more than double the wait of the smaller ones.
         if not len(pieces) <= len(groups[-1]) < pieces_min:
             groups.append(set())

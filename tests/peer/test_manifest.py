@@ -185,8 +185,10 @@ def test_each_chunk_is_in_exactly_one_piece(sizes: list[int]) -> None:
     shared = Shared({f"f{number}": NOISE[:size] for number, size in enumerate(sizes)})
     manifest, found = shared.manifest, []
     for index in range(manifest.pieces):
-        for number, start, end in manifest.files_in(*manifest.piece_range(index)):
-            assert index in manifest.pieces_of_file(number)
+        low, high = manifest.piece_range(index)
+        for number, file_start, file in manifest.files_in(low, high):
+            assert index in next(manifest.pieces_of_files([number]))
+            start, end = max(0, low - file_start), min(file.size_bytes, high - file_start)
             found += [(number, index) for index in shared.lists[number].starting_in(start, end)]
     assert found == [
         (number, index) for number, chunks in enumerate(shared.lists) for index in range(len(chunks))

@@ -165,5 +165,7 @@ def test_offsets_continue_across_pages_without_files() -> None:
     starts = list(accumulate((entry.size_bytes for entry in FILES), initial=0))
     assert [manifest.start_of(number) for number in range(len(starts))] == starts
     assert list(manifest.files_in(starts[7], starts[2000])) == [
-        (number, 0, FILES[number].size_bytes) for number in range(7, 2000)
+        (number, starts[number], FILES[number]) for number in range(7, 2000)
     ]
+    numbers = [*range(len(FILES)), 7]
+    assert list(manifest.ranges_of(numbers)) == [(starts[number], starts[number + 1]) for number in numbers]

@@ -33,7 +33,7 @@ def test_the_first_round_has_a_limited_number_of_files() -> None:
 
 def test_a_small_file_does_not_share_its_priority_with_a_large_one() -> None:
     manifest = manifest_of([100 * MIB, 2 * MIB])
-    video, photo = (mask_from_indices(manifest.pieces_of_file(number)) for number in (0, 1))
+    video, photo = map(mask_from_indices, manifest.pieces_of_files([0, 1]))
     assert list(filter(None, piece_priorities(manifest, [0, 1]))) == [photo, video]
 
 
@@ -45,5 +45,5 @@ def test_files_of_equal_size_leave_rarest_first_a_choice() -> None:
 @given(st.lists(st.integers(1, 100 * MIB), min_size=1, max_size=20))
 def test_the_priorities_cover_exactly_the_wanted_files(sizes: list[int]) -> None:
     manifest, wanted = manifest_of(sizes), range(0, len(sizes), 2)
-    pieces = {index for number in wanted for index in manifest.pieces_of_file(number)}
+    pieces = {index for indices in manifest.pieces_of_files(wanted) for index in indices}
     assert reduce(or_, piece_priorities(manifest, wanted)) == mask_from_indices(pieces)
