@@ -10,7 +10,7 @@ All paths start with the name of the working copy, as in the index.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Container, Iterable, Iterator, Mapping
 from typing import Final, NamedTuple, TypeAlias
 
 from msgspec.structs import replace
@@ -27,9 +27,10 @@ from peer.manifest import (
     path_of,
 )
 from peer.paths import (
+    PathError,
+    check_entry,
     conflict_copy_paths,
     covering_path,
-    is_valid_path,
     parent_of,
     path_in_share,
     with_ancestors,
@@ -72,11 +73,15 @@ def apply_changes(
     }
     tree = dict(base)
     updates = _remove_entries(tree, rows, accepted)
+    # The directories that have been checked and added, with all their ancestors. No later change replaces one of
+    # them, because a directory sorts before its entries.
+    added: set[str] = set()
     for path in sorted(accepted):
-        change = accepted[path]
-        if change is None or not _can_add(tree, path, change):
+        change, parents = accepted[path], _ancestors_below(path, added)
+        if change is None or not _can_add(tree, path, change, parents):
             continue
-        for parent in with_ancestors([parent_of(path)]):
+        added.update(parents)
+        for parent in parents:
             tree.setdefault(parent, TargetEntry(FOLDER))
             if not _is_folder(rows.get(parent)):
                 updates[parent] = FOLDER_ROW
@@ -174,7 +179,9 @@ def carry_along(
             if own is not None and not has_same_content(own, rows.get(path)):
                 # Both sides have changed it.
                 destination = _free_conflict_path(destination, conflict_label, tree, parent)
-            if parent_of(destination) not in tree or not _can_add(tree, destination, entry):
+            if parent_of(destination) not in tree or not _can_add(
+                tree, destination, entry, [parent_of(destination)]
+            ):
                 continue
             tree[destination] = replace(entry, source_stamp=origin_stamp(entry))
             carried.add(destination)
@@ -211,15 +218,32 @@ def _remove_entries(tree: dict[str, TargetEntry], rows: Mapping[str, Row], chang
     return updates
 
 
-def _can_add(tree: Tree, path: str, change: TreeEntry) -> bool:
-    """Whether the tree stays valid with `change` at `path`."""
+def _ancestors_below(path: str, known: Container[str]) -> list[str]:
+    """Return the ancestors of a path, innermost first, up to but excluding the first one that is `known`."""
+    ancestors = []
+    while (path := parent_of(path)) and path not in known:
+        ancestors.append(path)
+    return ancestors
+
+
+def _can_add(tree: Tree, path: str, change: TreeEntry, parents: Iterable[str]) -> bool:
+    """Whether the tree stays valid with `change` at `path`. The ancestors other than `parents` are its directories."""
     if path in tree:
         # A directory that is still in the tree has entries.
         return _is_folder(change) or not _is_folder(tree[path])
-    if any(parent in tree and not _is_folder(tree[parent]) for parent in with_ancestors([parent_of(path)])):
+    for parent in parents:
+        if not (tree[parent].is_folder if parent in tree else _is_valid_entry(parent)):
+            return False
+    return _is_valid_entry(path)
+
+
+def _is_valid_entry(path: str) -> bool:
+    try:
+        if relative := path_in_share(path):
+            check_entry(relative)
+    except PathError:
         return False
-    relative = path_in_share(path)
-    return not relative or is_valid_path(relative)
+    return True
 
 
 def _entry_of(row: Row) -> TargetEntry:
