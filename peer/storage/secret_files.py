@@ -1,4 +1,4 @@
-"""Secret detection for the scanner, which runs it before anything is hashed.
+"""Secret detection for the scanner and the hasher.
 
 Trimaran's own keys can never be shared. A folder that holds them is recognized by marker files, and its other
 files can be shared individually. Other secrets are recognized by name or content, and the user must allow
@@ -90,6 +90,7 @@ _KEY_SUFFIXES: Final = (".pem", ".key")
 _PRIVATE_KEY: Final = re.compile(rb"PRIVATE KEY( BLOCK)?-----.{0,300}?[A-Za-z0-9+/]{48}", re.DOTALL)
 _SNIFFED_BYTES: Final = 8000  # As in Git, a file is binary if it has a NUL among this many bytes.
 _SEARCHED_BYTES_MAX: Final = 1 << 20
+CONTAINS_KEY: Final = "it contains a private key"
 _DETAILS_MAX: Final = 50
 _secrets = Patterns(SECRETS)
 
@@ -97,6 +98,19 @@ _secrets = Patterns(SECRETS)
 def has_key_suffix(path: str) -> bool:
     """Whether a path ends like the name of a key file, in any letter case."""
     return fold_case(path).endswith(_KEY_SUFFIXES)
+
+
+def contains_private_key(start: bytes) -> bool:
+    """Whether a file has a private key, given its first bytes. In a binary file, only the beginning is searched."""
+    is_binary = start.find(b"\0", 0, _SNIFFED_BYTES) >= 0
+    return _PRIVATE_KEY.search(start, 0, _SNIFFED_BYTES if is_binary else _SEARCHED_BYTES_MAX) is not None
+
+
+def name_reason(relative: str, *, is_folder: bool = False) -> str:
+    """Return why a path inside a share looks secret whatever its content, or ""."""
+    if not _secrets.match(relative, is_folder=is_folder):
+        return ""
+    return f"{'folders' if is_folder else 'files'} with this name often contain credentials"
 
 
 def secret_reason(
@@ -115,16 +129,14 @@ def secret_reason(
 
 
 def _own_reason(path: Path, status: os.stat_result, relative: str) -> str:
-    if stat.S_ISDIR(status.st_mode):
-        is_secret = _secrets.match(relative, is_folder=True)
-        return "folders with this name often contain credentials" if is_secret else ""
-    if _secrets.match(relative):
-        return "files with this name often contain credentials"
+    is_folder = stat.S_ISDIR(status.st_mode)
+    if (reason := name_reason(relative, is_folder=is_folder)) or is_folder:
+        return reason
     with open_regular_file(str(path)) as file:
         start = os.read(file, _SNIFFED_BYTES)
         if len(start) == _SNIFFED_BYTES and b"\0" not in start:
             start += os.read(file, _SEARCHED_BYTES_MAX - _SNIFFED_BYTES)
-    return "it contains a private key" if _PRIVATE_KEY.search(start) else ""
+    return CONTAINS_KEY if contains_private_key(start) else ""
 
 
 def _target_reason(link: Path, status: os.stat_result) -> str:

@@ -76,11 +76,12 @@ class SharePublisher:
         live.finish_request(result)
 
     async def scan_source(
-        self, live: LiveCopy, request: ShareRequest
+        self, live: LiveCopy, request: ShareRequest, *, defers_key_search: bool = False
     ) -> tuple[Scan, FolderConfig, ShareResult]:
         """Scan what a request would publish. Raises `TrimaranError` if any of it cannot be shared.
 
         Also returns the settings to save, and the part of the result that is known before the files are hashed.
+        `ScanOptions` explains `defers_key_search`.
         """
         copy, folder, in_group_folder = live.copy, live.synced_folder, live.group_folder is not None
         group_folder = folder if folder and in_group_folder and folder.publishes else None
@@ -91,7 +92,8 @@ class SharePublisher:
             settings = folder_settings.with_options(saved, given, request.reset)
             repeated = folder_settings.with_options(saved, given, folder_settings.SHARE_SETTINGS).flags()
             options = scan_options(self._store, settings, group_folder)
-            found = scan(Path(copy.path), replace(options, in_group_folder=in_group_folder))
+            options = replace(options, in_group_folder=in_group_folder, defers_key_search=defers_key_search)
+            found = scan(Path(copy.path), options)
             raise_for_issues(found)
             selection = group_folder.selection if group_folder else Selection(settings.include)
             if selection.has_patterns and found.kind == "folder":
@@ -130,8 +132,15 @@ class SharePublisher:
         if request.is_queued and head is not None and head.version_id != request.seen_version_id:
             request = replace(request, replace=False, force=False)  # The user has not seen this version.
 
-        found, settings, result = await self.scan_source(live, request)
-        tree, updates = await self._hashing.hash_whole_copy(live, found)
+        try:
+            found, settings, result = await self.scan_source(live, request, defers_key_search=True)
+            tree, updates = await self._hashing.hash_whole_copy(live, found)
+        except TrimaranError as error:
+            if error.code == "secrets":
+                await self.scan_source(
+                    live, request
+                )  # Its error lists all secrets, so that the user decides once.
+            raise
         manifest = await asyncio.to_thread(build_manifest, copy, tree)
         # Parent 0 asks to create the share, so the trackers report a conflict if the name has other content.
         parent_id, lineage = 0, None

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
+from peer.chunks import chunk_file
 from testkit.peers.devices import Devices
 from testkit.peers.manifests import write_content
 from testkit.waiting import until
@@ -34,6 +36,29 @@ async def test_a_new_secret_needs_new_consent(devices: Devices, tmp_path: Path) 
     with pytest.raises(TrimaranError) as raised:
         await ana.share(model, "boats", replace=True, allow_secrets=("!/.env",))
     assert flagged(raised.value) == ["/.env"]
+
+
+@pytest.mark.parametrize(
+    "others",
+    [{}, {".env": b"password"}, {"long.txt": b"text\n" * 50_000 + PRIVATE_KEY}],
+    ids=["alone", "with-a-name", "with-a-long-file"],
+)
+async def test_keys_in_small_files_are_all_listed_before_a_large_file_is_hashed(
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, others: dict[str, bytes]
+) -> None:
+    monkeypatch.setattr("peer.sync.publish.hashing._CORES", 1)
+    monkeypatch.setattr("peer.storage.hasher.chunk_file", hashing := Mock(wraps=chunk_file))
+    secrets = {"x.txt": PRIVATE_KEY, "y/z.json": b" " * 60_000 + PRIVATE_KEY, **others}
+    ana = await devices.add("ana")
+    model = write_content(tmp_path / "model", {"a.bin": bytes(100_000), **secrets})
+
+    with pytest.raises(TrimaranError) as raised:
+        await ana.share(model, "boats")
+
+    assert sorted(flagged(raised.value)) == sorted(f"/{path}" for path in secrets)
+    hashing.assert_not_called()
+    assert not await ana.ls("boats")
+    assert (await ana.share(model, "boats", allow_secrets=flagged(raised.value))).files == len(secrets) + 1
 
 
 @pytest.mark.parametrize("name", ["sub/.env", "server.pem", "id_rsa"], ids=["added", "edited", "was-a-link"])
