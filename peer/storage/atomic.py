@@ -88,13 +88,22 @@ class Tree:
         prefix, folder = self._open_folders[-1]
         *parents, name = path.removeprefix(prefix).split("/")
         for parent in filter(None, parents):
-            if folder_mode is not None:
-                with suppress(FileExistsError):
-                    make_folder(DirEntryRef(folder, parent), folder_mode)
-            folder = os.open(parent, _DIRECTORY_FLAGS | os.O_NOFOLLOW, dir_fd=folder)
+            folder = _open_folder(DirEntryRef(folder, parent), folder_mode)
             prefix += f"{parent}/"
             self._open_folders.append((prefix, folder))
         return DirEntryRef(folder, name)
+
+
+def _open_folder(at: DirEntryRef, mode: int | None = None) -> int:
+    """Open a folder that is not a symlink. With `mode`, create it if it is missing. Raises OSError."""
+    try:
+        return os.open(at.name, _DIRECTORY_FLAGS | os.O_NOFOLLOW, dir_fd=at.folder)
+    except FileNotFoundError:
+        if mode is None:
+            raise
+    with suppress(FileExistsError):
+        make_folder(at, mode)
+    return _open_folder(at)
 
 
 def make_folder(at: DirEntryRef, mode: int) -> None:
@@ -103,7 +112,9 @@ def make_folder(at: DirEntryRef, mode: int) -> None:
     An inherited setgid bit is preserved, so that new files in a multi-user directory get its group.
     """
     os.mkdir(at.name, mode, dir_fd=at.folder)
-    folder = os.open(at.name, _DIRECTORY_FLAGS | os.O_NOFOLLOW, dir_fd=at.folder)
+    if at.status().st_mode & ~stat.S_ISGID == stat.S_IFDIR | mode:
+        return
+    folder = _open_folder(at)
     try:
         with suppress(PermissionError):  # Some file systems do not support modes.
             os.fchmod(folder, mode | os.fstat(folder).st_mode & stat.S_ISGID)
