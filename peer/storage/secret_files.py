@@ -114,21 +114,21 @@ def name_reason(relative: str, *, is_folder: bool = False) -> str:
 
 
 def secret_reason(
-    path: Path, status: os.stat_result, allowed: Patterns, relative: str = "", *, is_link: bool = False
+    path: Path | str, status: os.stat_result, allowed: Patterns, relative: str = "", *, is_link: bool = False
 ) -> str:
     """Return why a file or folder looks secret, or "" if it does not or `allowed` matches it. Raises OSError.
 
     With `relative`, the path inside the share, an entry of a directory such as `.ssh` looks secret too.
     `is_link` means that `path` is a symbolic link whose target is shared. `status` is then that of the target.
     """
-    relative = relative or path.name
+    relative = relative or Path(path).name
     if allowed.match(relative, is_folder=stat.S_ISDIR(status.st_mode)):
         return ""
     reason = _own_reason(path, status, relative)
-    return _target_reason(path, status) if is_link and not reason else reason
+    return _target_reason(Path(path), status) if is_link and not reason else reason
 
 
-def _own_reason(path: Path, status: os.stat_result, relative: str) -> str:
+def _own_reason(path: Path | str, status: os.stat_result, relative: str) -> str:
     is_folder = stat.S_ISDIR(status.st_mode)
     if (reason := name_reason(relative, is_folder=is_folder)) or is_folder:
         return reason
