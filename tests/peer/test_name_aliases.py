@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
-import pytest
+import re
+from unittest import mock
 
-from peer.paths import PathError, check_name, check_paths
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from peer.paths import PathError, check_name, check_paths, is_valid_path
 from peer.storage.unsafe_paths import first_unsafe_path
 
 # These follow Git's tests for core.protectNTFS and core.protectHFS (t1014-read-tree-confusing.sh).
@@ -53,3 +58,15 @@ def test_an_alias_of_the_metadata_folder_is_rejected(name: str) -> None:
         check_name(name)
     with pytest.raises(PathError):
         check_paths([f"{name}/trash/file"])
+
+
+_PARTS = st.sampled_from(
+    ["a", "a.b", "", ".", "..", ".trimaran", "\u200c.trimaran", "\n", "\x7f", "\udc80", "x" * 255, "a/" * 63]
+)
+
+
+@given(st.lists(_PARTS | st.just("/"), max_size=6).map("".join))
+def test_the_shortcut_for_ordinary_paths_accepts_only_valid_ones(path: str) -> None:
+    is_valid = is_valid_path(path)
+    with mock.patch("peer.paths._ORDINARY_PATH", re.compile("(?!)")):
+        assert is_valid_path(path) == is_valid
