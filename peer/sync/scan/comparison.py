@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import stat
 import time
-from collections.abc import Callable, Collection, Container, Mapping
+from collections.abc import Callable, Collection, Container, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -15,15 +15,15 @@ from msgspec.structs import replace
 
 from peer.chunks import HASH_BYTES
 from peer.home.records import FolderConfig, PathIssue, WorkingCopy
-from peer.paths import conflict_original_path, covering_path, parent_of, with_ancestors
+from peer.paths import conflict_original_path, covering_path, is_utf8, parent_of, with_ancestors
 from peer.patterns import Patterns
 from peer.storage import sqlite_files
 from peer.storage.atomic import Tree, stores_executable_bit
 from peer.storage.hasher import ctime_to_record
-from peer.storage.ignores import IGNORED
-from peer.storage.index import ContentScope, FileStatus, Row, Signature
+from peer.storage.ignores import IGNORED, is_rule_file
+from peer.storage.index import ContentScope, FileStatus, Index, Row, Signature
 from peer.storage.plan import FOLDER_ROW, Selector
-from peer.storage.scanner import UNCHANGED_FILE, Scan, ScanOptions, scan
+from peer.storage.scanner import UNCHANGED_FILE, Scan, ScannedFile, ScanOptions, scan
 from peer.storage.secret_files import ENCRYPTED_SUFFIX, has_key_suffix, secret_reason
 from peer.storage.store import NO_RESOURCES, Store, open_in_copy
 from peer.storage.threads import OnRead
@@ -229,6 +229,28 @@ class Comparison:
             added = untracked(tree, Path(copy.path), rows, selector, self.only) if rows else []
         additions = found.changes if is_mirror else found.added
         additions.update({path: None for path in added if not covering_path(path, copy.hook_output)})
+
+
+def files_as_recorded(copy: WorkingCopy, index: Index, paths: Iterable[str]) -> Iterator[str]:
+    """Yield those paths that are files exactly as in their rows, about which a scan would report nothing. Blocks."""
+    parent = parent_of(copy.path)
+    for path, row in index.rows_at(copy, filter(is_utf8, paths)):
+        if not row.is_file or row.status is not FileStatus.UNCHANGED or row.scope is not ContentScope.GROUP:
+            continue
+        # Even unchanged, these affect other paths, count as conflicts, or may be in use.
+        size_bytes = row.signature.size_bytes
+        if (
+            is_rule_file(path)
+            or conflict_original_path(path)
+            or (size_bytes and sqlite_files.may_be_database(size_bytes))
+        ):
+            continue
+        try:
+            status = os.lstat(f"{parent}/{path}")
+        except OSError:
+            continue
+        if ScannedFile.from_stat(status) == ScannedFile(row.signature, row.ctime_ns, row.executable):
+            yield path
 
 
 def is_behind_link(copy: WorkingCopy, path: str) -> bool:

@@ -27,7 +27,7 @@ from peer.storage.threads import Author, FileThreads, OnRead
 from peer.storage.update import unchanged_entries
 from peer.supervision.supervisor import Supervisor
 from peer.sync.planning.situation import Presence
-from peer.sync.scan.comparison import Comparison
+from peer.sync.scan.comparison import Comparison, files_as_recorded
 from peer.sync.state.copies import LiveCopy, WorkingCopies
 from peer.sync.state.local_state import Observation
 from peer.sync.state.relocation import check_marker
@@ -133,6 +133,8 @@ class Scanner:
                 return
             if local.disk.presence is Presence.UNKNOWN and live.synced_folder is not None:
                 await wait_for_event(self._copies.watcher_ready, WATCHER_WAIT_SECONDS)
+            if paths is not None and len(paths) > PATHS_MAX and not suspect:
+                paths = await self._without_own_writes(live, paths)
             comparison, started_at = self._comparison(live), time.monotonic()
             comparison.only, comparison.suspect = self._subtrees(live, paths), suspect
 
@@ -172,6 +174,19 @@ class Scanner:
         # Files have changed, so the pieces that this peer can upload may have changed too.
         if found.row_updates:
             await self._offers.refresh(copy.group, copy.share_id)
+
+    async def _without_own_writes(self, live: LiveCopy, paths: Collection[str]) -> set[str]:
+        """Return the paths at which a scan could find news.
+
+        Each batch of a large update causes so many events that it would otherwise be followed by a full scan.
+        """
+        copy, observation = live.copy, live.local.observation
+
+        def find(_: OnRead) -> set[str]:
+            candidates = (path for path in paths if not observation.mentions(path))
+            return set(paths).difference(files_as_recorded(copy, self._store.index, candidates))
+
+        return await self._scan_threads.run(find, author=Author(copy.group.name, ""))
 
     async def _is_path_reused(self, live: LiveCopy) -> bool:
         """Whether other files have taken the path of a two-way working copy that was deleted a while ago.

@@ -39,6 +39,12 @@ class Observation(Struct):
     hashed: dict[str, tuple[Signature, int]] = {}
     has_unread: bool = False  # Some file must be hashed, and the scan was not allowed to.
 
+    def mentions(self, path: str) -> bool:
+        """Whether the path was found to be changed, untracked or left out."""
+        return any(
+            path in paths for paths in (self.modified, self.changes, self.added, self.issues, self.ignored)
+        )
+
     def completed_by(self, earlier: Observation, scanned: Container[str]) -> Observation:
         """Complete the observation of the `scanned` subtrees with what an earlier one found elsewhere."""
 

@@ -12,7 +12,10 @@ from typing import Any
 import pytest
 
 from peer.home.state_db import StateDatabase
+from peer.storage.update import Outcome, Updater
 from peer.sync.scan import watcher
+from peer.sync.scan.comparison import Comparison
+from peer.sync.state.local_state import Observation
 from testkit.files import arrives, read, write
 from testkit.peers.devices import Device, Devices, fast
 from testkit.waiting import eventually, until
@@ -209,3 +212,39 @@ async def test_a_folder_that_returns_is_watched_again_before_any_periodic_check(
     await eventually(lambda: ana.file_paths("boats/data"), lambda paths: "photos/b" in paths)
     write(anas, {"photos/c": "only a watch finds this file"})
     await eventually(lambda: ana.file_paths("boats/data"), lambda paths: "photos/c" in paths)
+
+
+@pytest.mark.skipif(
+    sys.platform != "linux", reason="optional: only inotify is trusted to report every change"
+)
+@pytest.mark.parametrize("mode", ["two-way", "receive-only"])
+async def test_a_large_update_causes_no_full_scan_and_hides_no_edit(
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, mode: SyncMode
+) -> None:
+    timings = fast(rescan_seconds=3600)
+    ana, ben = await devices.add("ana", timings=timings), await devices.add("ben", timings=timings)
+    anas, bens = write(tmp_path / "anas", {"photos/first": "1"}), tmp_path / "bens"
+    await ana.share(anas, "boats", name="data")
+    await ben.sync.add("boats/data", bens, mode=mode)
+    await arrives(bens / "photos/first", "1")
+    await until_idle(ben)
+    apply_plan, compare = Updater.apply_plan, Comparison.run
+    edits_in_partial_scans: set[str] = set()
+
+    def apply_and_edit(*arguments: Any, **options: Any) -> Outcome:
+        outcome = apply_plan(*arguments, **options)
+        write(bens, {"photos/7": "edited at once"})
+        return outcome
+
+    def record_edit(comparison: Comparison) -> Observation:
+        found = compare(comparison)
+        if comparison.only is not None:
+            edits_in_partial_scans.update(found.row_updates)
+        return found
+
+    monkeypatch.setattr("peer.sync.scan.scanner.PATHS_MAX", 10)
+    monkeypatch.setattr(Updater, "apply_plan", apply_and_edit)
+    monkeypatch.setattr(Comparison, "run", record_edit)
+    write(anas, {f"photos/{number}": str(number) for number in range(50)})
+    await ana.share(anas, "boats", name="data", replace=True)
+    await until(lambda: edits_in_partial_scans == {"bens/photos/7"})
