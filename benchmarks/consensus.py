@@ -120,7 +120,7 @@ def compare_writes(
 def write_load(cluster: Cluster, clients: int, seconds: int) -> dict[str, float]:
     """Run `wrk` against the leader once, and check that every acknowledged write raised the revision."""
     before = cluster.revision()
-    result, cpu = _run_wrk(cluster, cluster.load_script(), clients, seconds)
+    result = load_generator.run(cluster, clients, seconds)
     if not result["acknowledged"]:
         raise RuntimeError(f"{cluster.name} acknowledged no write in {seconds} s")
     changed = cluster.revision() - before
@@ -129,18 +129,8 @@ def write_load(cluster: Cluster, clients: int, seconds: int) -> dict[str, float]
         "writes_per_second": result["per_second"],
         "p50_ms": result["p50_ms"],
         "p99_ms": result["p99_ms"],
-        "cpu_seconds_per_1000": cpu / result["acknowledged"] * 1000,
+        "cpu_seconds_per_1000": result["cpu_seconds"] / result["acknowledged"] * 1000,
     }
-
-
-def _run_wrk(cluster: Cluster, script: str, clients: int, seconds: int) -> tuple[dict[str, float], float]:
-    """Return the results of `wrk`, and the CPU seconds that all nodes used during the run."""
-    leader = cluster.wait_for_leader()
-    before = cluster.cpu_seconds()
-    result = load_generator.run(
-        cluster.urls[leader], script, cluster.folder, clients, seconds, cluster.name, cluster.certificate
-    )
-    return result, cluster.cpu_seconds() - before
 
 
 def kill_leaders(clusters: list[Cluster], trials: int, record: Callable[..., None]) -> None:

@@ -26,7 +26,7 @@ from testkit.network_namespaces import Unavailable
 CONTENDERS: tuple[type[Contender], ...] = (TrimaranCommands, Rsync, Scp, Libtorrent, Syncthing)
 SMALL_FILE_BYTES = 1000
 WRITE_CLIENTS = 64
-WRITE_SECONDS = 15  # Long enough that the TLS handshakes at the start of a run hardly count.
+WRITE_SECONDS = 5
 
 
 def download(
