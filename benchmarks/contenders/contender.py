@@ -35,7 +35,7 @@ class Work:
     seeders: Sequence[Host]
     leechers: Sequence[Host]
     tracker: Host
-    seconds_max: float = 180.0
+    seconds_max: float = 600.0
     distance: WanLink | None = None
 
 

@@ -6,7 +6,6 @@ Hashing and the index exchange happen before the timer starts. Until then, the l
 from __future__ import annotations
 
 import json
-import re
 import shutil
 import subprocess
 import time
@@ -32,7 +31,11 @@ class Syncthing(Contender):
 
     @staticmethod
     def missing() -> str | None:
-        return None if shutil.which("syncthing") else "Syncthing is not installed (Debian: syncthing)"
+        if shutil.which("syncthing") and " v2." in subprocess.check_output(
+            ["syncthing", "--version"], text=True
+        ):
+            return None
+        return "Syncthing 2 is not installed (conda-forge: syncthing)"
 
     def start(self) -> None:
         work = self.work
@@ -58,8 +61,10 @@ class Syncthing(Contender):
         """Wait until the folder is idle, and the status field `field` has reached the size of the source."""
 
         def has_all() -> bool:
-            time.sleep(0.1)  # Poll slowly, because polling takes CPU time from the transfer.
+            time.sleep(0.25)  # Poll slowly, because polling takes CPU time from the transfer.
             status = _call_api(home, "db/status?folder=it")
+            if field == "inSyncBytes" and status.get("needTotalItems"):
+                return False  # Directories count as bytes too, so the size is reached early.
             return bool(status.get(field, 0) >= self.work.size_bytes and status["state"] == "idle")
 
         wait_until(has_all, self.work.seconds_max, f"Syncthing's {field}", self.processes)
@@ -93,12 +98,10 @@ def is_idle(home: Path) -> bool:
 
 def _generate(home: Path) -> str:
     """Generate a device's keys, and return its id."""
-    output = subprocess.check_output(
-        ["syncthing", "generate", f"--home={home}", "--no-default-folder"],
-        text=True,
-        stderr=subprocess.STDOUT,
+    subprocess.run(
+        ["syncthing", "generate", f"--home={home}", "--no-port-probing"], capture_output=True, check=True
     )
-    return str(re.findall(r"Device ID: (\S+)", output)[0])
+    return subprocess.check_output(["syncthing", "device-id", f"--home={home}"], text=True).strip()
 
 
 def _call_api(home: Path, path: str, *options: str) -> Any:
