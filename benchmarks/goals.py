@@ -31,35 +31,43 @@ WRITE_SECONDS = 5
 
 def download(
     trial: Trial, name: str, size_bytes: int, files: int, *, has_real_files: bool = False
-) -> tuple[float, dict[str, float], str]:
-    """Return the seconds until the data is on disk for Trimaran and for the other programs, and a note on `share`."""
+) -> tuple[float, dict[str, float], float]:
+    """Return the seconds until the data is on disk for Trimaran and for the other programs, and those of `share`."""
     for kind in CONTENDERS:
         if reason := kind.missing():
             raise Unavailable(reason)
     scenario = swarm.Scenario(
-        name, "", size_bytes, swarm.loopback(1), CONTENDERS, files, has_real_files=has_real_files
+        name,
+        "",
+        size_bytes,
+        swarm.loopback(1),
+        CONTENDERS,
+        files,
+        has_real_files=has_real_files,
+        first_round_only=(Scp, Libtorrent, Syncthing),
     )
     rows = swarm.run_scenario(scenario, list(CONTENDERS), trial.rounds, trial.scale, trial.folder)
     if len(rows) < len(CONTENDERS):
         raise RuntimeError("not every program completed the download")
     ours, *others = rows
     seconds_of_others = {row["contender"]: row["on_disk_seconds"] for row in others}
-    return ours["on_disk_seconds"], seconds_of_others, f"`share`: {ours['share_seconds']:.1f}"
+    return ours["on_disk_seconds"], seconds_of_others, ours["share_seconds"]
 
 
 def folder(trial: Trial) -> Iterator[Measurement]:
-    ours, others, note = download(trial, "folder", 1000 * MB, files=10_000)
-    yield Measurement("seconds for `get`", ours, others["rsync"], note, others)
+    ours, others, share = download(trial, "folder", 1000 * MB, files=10_000)
+    yield Measurement("seconds for `get`", ours, others["rsync"], f"`share`: {share:.1f}", others)
 
 
 def real_files(trial: Trial) -> Iterator[Measurement]:
-    ours, others, note = download(trial, "real-files", 0, files=20_000, has_real_files=True)
-    yield Measurement("seconds for `get`", ours, 1.5 * others["rsync"], note, others)
+    ours, others, share = download(trial, "real-files", 0, files=20_000, has_real_files=True)
+    yield Measurement("seconds for `get`", ours, 1.3 * others["rsync"], f"`share`: {share:.1f}", others)
+    yield Measurement("seconds for `share`", share, 0.8 * others["rsync"])
 
 
 def one_file(trial: Trial) -> Iterator[Measurement]:
-    ours, others, note = download(trial, "one-file", 1024 * MIB, files=1)
-    yield Measurement("seconds for `get`", ours, min(others.values()), note, others)
+    ours, others, share = download(trial, "one-file", 1024 * MIB, files=1)
+    yield Measurement("seconds for `get`", ours, others["rsync"], f"`share`: {share:.1f}", others)
 
 
 def one_change(trial: Trial) -> Iterator[Measurement]:

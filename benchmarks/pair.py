@@ -80,11 +80,11 @@ class Pair:
             peer.kill()
 
     def share(self, source: Path, *options: str) -> None:
-        run(self.sharer, "share", str(source), "--group", GROUP, "--allow-secret=*", *options)
+        run(self.sharer, "share", str(source), "--group", GROUP, *options)
 
     def watch(self, source: Path) -> None:
         shared = f"{GROUP}/{source.name}"
-        run(self.sharer, "sync", "add", shared, str(source), "--mode", "send-only", "--allow-secret=*")
+        run(self.sharer, "sync", "add", shared, str(source), "--mode", "send-only")
 
     def get(self, name: str, *options: str) -> None:
         run(self.receiver, "get", f"{GROUP}/{name}", "--output", str(self.arrivals), *options)

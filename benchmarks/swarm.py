@@ -16,6 +16,7 @@ import os
 import random
 import shutil
 import statistics
+import subprocess
 import sys
 import sysconfig
 import tempfile
@@ -34,6 +35,7 @@ from benchmarks.contenders.one_by_one import RsyncOneByOne, TrimaranOneByOne
 from benchmarks.contenders.ssh import Rsync, Scp
 from benchmarks.contenders.syncthing import Syncthing
 from benchmarks.contenders.trimaran import Trimaran
+from peer.storage.scanner import ScanOptions, scan
 from testkit import network_namespaces
 from testkit.network_namespaces import Host
 
@@ -55,6 +57,7 @@ class Scenario:
     full_only: bool = False
     distance: WanLink | None = None
     has_real_files: bool = False
+    first_round_only: tuple[type[Contender], ...] = ()  # Contenders that are too slow to repeat.
 
 
 def loopback(leechers: int) -> Topology:
@@ -110,18 +113,26 @@ SCENARIOS = (
 
 
 def copy_real_files(target: Path, count: int) -> int:
-    """Copy small files from this Python's standard library and installed packages, and return their total size."""
+    """Copy small files that `share` accepts by default, and return their total size.
+
+    They come from the directory in `BENCHMARK_FILES`, or else from this Python's libraries and the system's data.
+    """
+    defaults = [sysconfig.get_path("stdlib"), sysconfig.get_path("purelib"), "/usr/include", "/usr/share"]
+    roots = [os.environ["BENCHMARK_FILES"]] if "BENCHMARK_FILES" in os.environ else defaults
+    scans = (scan(Path(root), ScanOptions()) for root in roots)
     files = (
-        (file, Path(library, file.relative_to(root)))
-        for library, root in ((name, Path(sysconfig.get_path(name))) for name in ("stdlib", "purelib"))
-        for file in sorted(root.rglob("[!.]*"))
-        if file.is_file() and file.stat().st_size <= REAL_FILE_BYTES_MAX
+        (found.path.parent / path, target / path)
+        for found in scans
+        for path, file in found.files.items()
+        if file.target is None and file.signature.size_bytes <= REAL_FILE_BYTES_MAX and "/." not in path
     )
-    size_bytes = 0
-    for file, name in islice(files, count):
-        (target / name).parent.mkdir(parents=True, exist_ok=True)
-        size_bytes += (target / name).write_bytes(file.read_bytes())
-    return size_bytes
+    sizes = []
+    for original, copy in islice(files, count):
+        copy.parent.mkdir(parents=True, exist_ok=True)
+        sizes.append(copy.write_bytes(original.read_bytes()))
+    if len(sizes) < count:
+        raise network_namespaces.Unavailable(f"found only {len(sizes)} real files; set BENCHMARK_FILES")
+    return sum(sizes)
 
 
 def make_source(scenario: Scenario, folder: Path, scale: float) -> tuple[Path, int]:
@@ -176,6 +187,12 @@ def run_once(kind: type[Contender], work: Work, check: bool) -> Run:
     """
     contender = kind(work)
     try:
+        # The kernel may have dropped the source from the page cache during a slow contender's run.
+        subprocess.run(
+            ["find", work.source, "-type", "f", "-exec", "cat", "{}", "+"],
+            stdout=subprocess.DEVNULL,
+            check=True,
+        )
         contender.start()
         os.sync()  # Flush the previous run's writes, so that they are not measured.
         warm_memory(work)
@@ -202,7 +219,7 @@ def run_scenario(
     with scenario.topology() as (seeders, leechers, tracker):
         for round_number in range(rounds):
             for kind in kinds:
-                if kind.name in failures:
+                if kind.name in failures or (round_number and kind in scenario.first_round_only):
                     continue
                 folder = base / f"{round_number}-{kind.name.replace(' ', '-')}"
                 folder.mkdir()

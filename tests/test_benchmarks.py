@@ -35,7 +35,7 @@ def output_of(folder: Path, command: str) -> str:
 @pytest.mark.long
 def test_every_goal_gets_a_verdict(tmp_path: Path) -> None:
     output = output_of(tmp_path, "benchmarks.goals --scale 0.001 --rounds 1 --keep=")
-    assert output.count("'verdict'") == 11
+    assert output.count("'verdict'") == 12
     for figure in ("`share`", "'rsync'", "'scp'", "'libtorrent'", "'Syncthing'"):
         assert figure in output
 

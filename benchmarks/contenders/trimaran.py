@@ -121,7 +121,7 @@ class TrimaranCommands(Trimaran):
 
     async def share(self, home: Path, path: Path, name: str) -> None:
         started_at = time.monotonic()
-        await self._run(home, "share", str(path), "--group", GROUP, "--name", name, "--allow-secret=*")
+        await self._run(home, "share", str(path), "--group", GROUP, "--name", name)
         self._share_seconds = time.monotonic() - started_at
 
     async def get(self, home: Path, name: str, folder: Path) -> None:
