@@ -162,8 +162,8 @@ class Offers:
         """Record that a manifest came from its group or was published here, and offer the local pieces of it.
 
         The caller must have saved the manifest in the home. Offering a version again looks up its pieces
-        again, unless `is_whole` says that the caller has just written all of its files. Raises `OSError` if the disk
-        is full.
+        again. If the caller has just saved the rows of all its files, `is_whole` leaves that lookup to the background.
+        Raises `OSError` if the disk is full.
         """
         view, share_id = self._views.get(group), version.file_id
         if self.is_offered((group, manifest.id)):
@@ -193,6 +193,8 @@ class Offers:
         self._rejections.pop(self._share_key(held), None)
         self._compare_with_history(view, share_id)  # The version may have been withdrawn meanwhile.
         await self._measure(held, must_save=True, is_whole=is_whole)
+        if is_whole:
+            self._measure_later(group, [share_id])
 
     async def relist(self, group: GroupKey, version: t.FileView, file_hashes: Collection[bytes]) -> None:
         """Serve `WITHDRAWN` files of a held version again. Raises OSError if the disk is full."""

@@ -23,7 +23,7 @@ from peer.home.records import PendingPublish, Selection
 from peer.manifest import Manifest
 from peer.sharing.offers import Offers
 from peer.sharing.publish import publish_manifest
-from peer.storage.index import Row, RowChanges
+from peer.storage.index import FileStatus, Row, RowChanges
 from peer.storage.plan import target_entries
 from peer.storage.staging import sync_new_files
 from peer.storage.store import Store
@@ -136,7 +136,10 @@ class VersionSender:
                 await asyncio.to_thread(save)
             if previous_share_id != version.file_id:
                 await self._copies.release(copy.group, previous_share_id)
-            await self._offers.refresh(copy.group, version.file_id)
+            if is_whole and not previous_share_id and all(map(_is_unchanged, updates.values())):
+                await self._offers.offer(copy.group, version, manifest, is_whole=True)
+            else:
+                await self._offers.refresh(copy.group, version.file_id)
 
         await finish_even_if_cancelled(record())
 
@@ -261,3 +264,7 @@ def _may_be_unsynced(row: Row) -> bool:
     """Return whether a row is a file that changed so recently that it may not have reached the disk yet."""
     is_young = row.ctime_ns < 0 or time.time_ns() - row.ctime_ns < UNSYNCED_SECONDS * 1e9
     return row.is_file and is_young
+
+
+def _is_unchanged(row: Row | None) -> bool:
+    return row is not None and row.status is FileStatus.UNCHANGED
