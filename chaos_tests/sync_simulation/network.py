@@ -94,9 +94,6 @@ class Endpoint(asyncio.Transport):
 
     abort = close
 
-    def set_protocol(self, protocol: asyncio.BaseProtocol) -> None:
-        self._protocol = protocol
-
     def is_closing(self) -> bool:
         return self._is_closed
 

@@ -35,6 +35,7 @@ REMEMBERED_PEERS_MAX: Final = 1024  # A member can register ever new peers.
 ERROR_BODY_BYTES_MAX: Final = 8 << 10
 READ_SECONDS: Final = 0.25  # Under a rate limit, one read covers at most this much time.
 READ_BYTES_MIN: Final = 1 << 10
+READ_BYTES_MAX: Final = 64 << 10  # aiohttp enlarges its buffer to twice the size of a read.
 
 
 class FetchError(Exception):
@@ -98,23 +99,23 @@ class PeerClient:
             timeout=aiohttp.ClientTimeout(connect=CONNECT_SECONDS),
             skip_auto_headers=("Accept", "Accept-Encoding", "Content-Type", "User-Agent"),
         )
+        # aiohttp would repeat an aborted GET request at the same address. It has no public setting for that.
+        self._http._retry_connection = False
 
     async def request(self, endpoint: Endpoint, request: Request) -> Response:
         """Send a request to the first address that reaches the peer, and return its response. Raises FetchError.
 
         If the request fails or is cancelled before the whole response has arrived, its connection is closed.
         """
+        if self._http.closed:
+            raise FetchError(Failure.DISCONNECTED, "this device is shutting down")
         failures: list[str] = []
         addresses, found_at = await self._order_addresses(endpoint)
         for address in addresses:
             try:
-                response = await self._request_at(endpoint.peer_id, address, request)
+                return await self._request_at(endpoint.peer_id, address, found_at, request)
             except _UnreachableError as error:
                 failures.append(f"{address}: {error}")
-                continue
-            self._last_address[endpoint.peer_id] = address, found_at
-            evict_oldest(self._last_address, REMEMBERED_PEERS_MAX)
-            return response
         raise FetchError(Failure.DISCONNECTED, "; ".join(failures) or "its address is not known")
 
     def abort_connections(self, peer_id: str | None = None) -> None:
@@ -139,12 +140,14 @@ class PeerClient:
             return sorted(endpoint.addresses, key=lambda address: address != last_address), found_at
         return await answering_first(endpoint.addresses), now
 
-    async def _request_at(self, peer_id: str, address: str, request: Request) -> Response:
+    async def _request_at(self, peer_id: str, address: str, found_at: float, request: Request) -> Response:
         """Send a request to one address, and read the response. Raises FetchError and _UnreachableError."""
-        # aiohttp's own read timeout would let a peer send interim responses forever.
+        # aiohttp's own read timeout would let a peer trickle its headers for hours.
         silence = asyncio.timeout(SILENCE_SECONDS_MAX)
         try:
             async with silence, await self._send(peer_id, address, request) as received:
+                self._last_address[peer_id] = address, found_at
+                evict_oldest(self._last_address, REMEMBERED_PEERS_MAX)
                 return await self._receive(received, request, silence)
         except aiohttp.ClientResponseError:
             error = FetchError(Failure.MALFORMED, "the response is not valid HTTP")
@@ -230,7 +233,7 @@ async def _read_some(body: aiohttp.StreamReader, limiters: Sequence[RateLimiter]
     a stall.
     """
     if rates := [limiter.bytes_per_second for limiter in limiters if limiter.bytes_per_second]:
-        data = await body.read(max(READ_BYTES_MIN, int(min(rates) * READ_SECONDS)))
+        data = await body.read(min(READ_BYTES_MAX, max(READ_BYTES_MIN, int(min(rates) * READ_SECONDS))))
     else:
         data = await body.readany()
     if not data:  # A status such as 204 has no body, whatever length it declares.

@@ -1,18 +1,22 @@
 """Makes aiohttp's connection pool safe for servers that may be hostile.
 
-aiohttp limits neither the number of idle connections, nor the unrequested responses that it queues on them. It
-pools connections by address and `server_hostname`, so two peers behind one relay never share a connection.
+aiohttp limits neither the number of idle connections, nor the bytes that a server sends before and after a
+response. It has no public hook for that, so this module subclasses its protocol. `test_peer_client.py` fails if a new
+version bypasses the subclass.
+
+aiohttp pools connections by address and `server_hostname`, so two peers behind one relay never share a connection.
 """
 
 from __future__ import annotations
 
 import asyncio
-from dataclasses import dataclass
+from functools import partial
 from typing import Any, Final
 
 import aiohttp
 from aiohttp.client_proto import ResponseHandler
 from aiohttp.connector import Connection
+from aiohttp.http import HttpProcessingError, RawResponseMessage
 
 from cluster.api.network.abort import abort
 from cluster.api.network.resolver import PeerConnector
@@ -21,36 +25,53 @@ from cluster.api.network.resolver import PeerConnector
 IDLE_CONNECTIONS_MAX: Final = 256
 # This is shorter than the server's timeout, so that no request is sent while the server closes the connection.
 IDLE_SECONDS_MAX: Final = 60.0
+# The limit for everything in a response except its body. Rate limits do not count these bytes.
+HEAD_BYTES_MAX: Final = 4 << 10
 
 
-@dataclass(eq=False)
-class _IdleProtocol(asyncio.Protocol):
-    """Replaces aiohttp's `handler` while a connection is idle, and aborts the connection if any byte arrives."""
+class _BoundedHandler(ResponseHandler):
+    """A protocol that parses one response for each request, and aborts the connection if more bytes arrive."""
 
-    peer_id: str | None
-    transport: asyncio.Transport
-    handler: ResponseHandler
-    pool: dict[asyncio.Transport, _IdleProtocol]
+    def __init__(self, idle: dict[_BoundedHandler, str | None]) -> None:
+        super().__init__(asyncio.get_running_loop())
+        self._idle = idle
+        self._allowed_bytes = 0
+        self._expects_head = False
 
-    def discard(self) -> None:
-        self.pool.pop(self.transport, None)
-        abort(self.transport)
-
-    def discard_unless_reusable(self) -> None:
-        """Abort the connection if aiohttp cannot use it again. A peer could delay a TLS shutdown for 30 seconds."""
-        is_still_idle = self.pool.get(self.transport) is self
-        if is_still_idle and (self.handler.should_close or not self.handler.is_connected()):
-            self.discard()
+    def expect_response(self) -> None:
+        self._allowed_bytes, self._expects_head = HEAD_BYTES_MAX, True
 
     def data_received(self, data: bytes) -> None:
-        self.discard()
+        if not data:  # aiohttp resumes its parser in this way.
+            super().data_received(data)
+        while data and self._allowed_bytes and self not in self._idle:
+            allowed, data = data[: self._allowed_bytes], data[self._allowed_bytes :]
+            self._allowed_bytes -= len(allowed)
+            super().data_received(allowed)
+        if self in self._idle and (data or self.should_close):
+            self.close()
+        elif data and self.transport is not None:
+            self.set_exception(HttpProcessingError(message="the peer sent more than one response"))
+            abort(self.transport)
 
-    def resume_writing(self) -> None:
-        self.handler.resume_writing()
+    def feed_data(self, data: tuple[RawResponseMessage, aiohttp.StreamReader], size: int = 0) -> None:
+        """Take a parsed head, and allow the body that it declares. The parser has validated the length."""
+        head, body = data
+        if self._expects_head and not body.is_eof():
+            self._allowed_bytes += int(head.headers.get("Content-Length", 0))
+        self._expects_head = False
+        super().feed_data(data, size)
 
-    def connection_lost(self, error: Exception | None) -> None:
-        self.pool.pop(self.transport, None)
-        self.handler.connection_lost(error)
+    def close(self) -> None:
+        """Abort the connection, because a peer could delay a TLS shutdown for 30 seconds."""
+        self._idle.pop(self, None)
+        if self.transport is not None:
+            abort(self.transport)
+        super().close()
+
+    def connection_lost(self, exc: BaseException | None) -> None:
+        self._idle.pop(self, None)
+        super().connection_lost(exc)
 
 
 class KeepAliveConnector(PeerConnector):
@@ -58,33 +79,30 @@ class KeepAliveConnector(PeerConnector):
 
     def __init__(self) -> None:
         super().__init__(keepalive_timeout=IDLE_SECONDS_MAX)
-        self._idle: dict[asyncio.Transport, _IdleProtocol] = {}  # The least recently used one is first.
+        # The peer id of each idle connection. The least recently used one is first.
+        self._idle: dict[_BoundedHandler, str | None] = {}
+        self._factory = partial[ResponseHandler](_BoundedHandler, self._idle)
 
     async def connect(self, req: aiohttp.ClientRequest, *arguments: Any, **options: Any) -> Connection:
         connection = await super().connect(req, *arguments, **options)
-        transport, handler = connection.transport, connection.protocol
-        if transport is not None and handler is not None:
-            if self._idle.pop(transport, None) is not None:
-                transport.set_protocol(handler)
-            idle = _IdleProtocol(req.server_hostname, transport, handler, self._idle)
-            connection.add_callback(lambda: self._on_released(idle))
+        handler = connection.protocol
+        assert isinstance(handler, _BoundedHandler)
+        self._idle.pop(handler, None)
+        handler.expect_response()
+        connection.add_callback(partial(self._on_released, handler, req.server_hostname))
         return connection
 
     def has_idle_connection(self, peer_id: str) -> bool:
-        return any(idle.peer_id == peer_id for idle in self._idle.values())
+        return peer_id in self._idle.values()
 
     def abort_idle_connections(self, peer_id: str) -> None:
-        for idle in list(self._idle.values()):
-            if idle.peer_id == peer_id:
-                idle.discard()
+        for handler in [handler for handler, owner in self._idle.items() if owner == peer_id]:
+            handler.close()
 
-    def _on_released(self, idle: _IdleProtocol) -> None:
-        if not idle.handler.is_connected():
-            idle.discard()
+    def _on_released(self, handler: _BoundedHandler, peer_id: str | None) -> None:
+        if not handler.is_connected():
+            handler.close()
             return
-        idle.transport.set_protocol(idle)
-        self._idle[idle.transport] = idle
-        # aiohttp decides only after this callback whether it keeps the connection.
-        asyncio.get_running_loop().call_soon(idle.discard_unless_reusable)
+        self._idle[handler] = peer_id
         if len(self._idle) > IDLE_CONNECTIONS_MAX:
-            next(iter(self._idle.values())).discard()
+            next(iter(self._idle)).close()

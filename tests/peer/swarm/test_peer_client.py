@@ -33,6 +33,7 @@ class Peer:
             len(BODY),
             BODY,
         )
+        self.requests = 0
         self.opened = 0
         self.closed = 0
         self.ended = asyncio.Event()
@@ -43,6 +44,7 @@ class Peer:
         with suppress(asyncio.IncompleteReadError, ConnectionError):
             while True:
                 await reader.readuntil(b"\r\n\r\n")
+                self.requests += 1
                 writer.write(self.answer)
         self.closed += 1
         self.ended.set()
@@ -160,8 +162,20 @@ async def test_a_connection_is_not_reused_for_another_peer_at_the_same_address(
         b"HTTP/1.1 200 OK\r\nTrimaran-Piece: seven\r\n",
         b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n",
         b"HTTP/1.1 204 No Content\r\nContent-Length: 3\r\n",
+        b"\r\n" * 10_000 + b"HTTP/1.1 204 No Content\r\n",
+        b"HTTP/1.1 204 No Content\r\nX:" + b" " * 10_000 + b"y\r\n",
+        b"HTTP/1.1 102 Wait\r\nContent-Length: 9999999\r\n\r\n" * 1000 + b"HTTP/1.1 204 No Content\r\n",
     ],
-    ids=["long header", "many headers", "bad piece", "chunked", "length without a body"],
+    ids=[
+        "long header",
+        "many headers",
+        "bad piece",
+        "chunked",
+        "length without a body",
+        "blank lines",
+        "spaces",
+        "interim responses",
+    ],
 )
 async def test_unacceptable_headers_are_rejected(
     peer: tuple[Peer, PeerClient, Endpoint], head: bytes
@@ -171,6 +185,18 @@ async def test_unacceptable_headers_are_rejected(
     with pytest.raises(FetchError) as raised:
         await client.request(endpoint, request_into(bytearray(len(BODY))))
     assert raised.value.failure is Failure.MALFORMED
+
+
+async def test_an_aborted_request_is_not_sent_again(peer: tuple[Peer, PeerClient, Endpoint]) -> None:
+    server, client, endpoint = peer
+    await client.request(endpoint, request_into(bytearray(len(BODY))))
+    answer, server.answer = server.answer, b""
+    asking = asyncio.create_task(client.request(endpoint, request_into(bytearray(len(BODY)))))
+    await until(lambda: server.requests == 2)
+    server.answer = answer
+    client.abort_connections(endpoint.peer_id)
+    with pytest.raises(FetchError):
+        await asking
 
 
 async def test_a_redirect_is_not_followed(peer: tuple[Peer, PeerClient, Endpoint]) -> None:
