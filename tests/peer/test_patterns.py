@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 from pathspec import GitIgnoreSpec
 
@@ -22,6 +22,8 @@ _PATTERNS = (
 
 
 @given(st.lists(_PATTERNS, max_size=4), st.lists(_NAMES, min_size=1, max_size=3).map("/".join))
+@example(["a[!x]b"], "a/b")
+@example(["a[+-9]b"], "a/b")
 def test_patterns_match_the_same_paths_as_pathspec(patterns: list[str], path: str) -> None:
     ours, theirs = Patterns(patterns), GitIgnoreSpec.from_lines(patterns)
     assert ours.match(path) == theirs.match_file(path)
