@@ -133,7 +133,7 @@ class Scanner:
                 return
             if local.disk.presence is Presence.UNKNOWN and live.synced_folder is not None:
                 await wait_for_event(self._copies.watcher_ready, WATCHER_WAIT_SECONDS)
-            if paths is not None and len(paths) > PATHS_MAX and not suspect:
+            if paths and len(paths) > PATHS_MAX and not suspect and _allows_partial_scan(live, paths):
                 paths = await self._without_own_writes(live, paths)
             comparison, started_at = self._comparison(live), time.monotonic()
             comparison.only, comparison.suspect = self._subtrees(live, paths), suspect
@@ -210,8 +210,7 @@ class Scanner:
 
     def _subtrees(self, live: LiveCopy, paths: Collection[str] | None) -> set[str] | None:
         """Return the disjoint subtrees to scan, or None for a full scan."""
-        folder, is_present = live.synced_folder, live.local.disk.presence is Presence.PRESENT
-        if paths is None or folder is None or folder.mode == "mirror" or not is_present:
+        if paths is None or not _allows_partial_scan(live, paths):
             return None
         ruled = filter(None, map(parent_of, filter(is_rule_file, paths)))  # Their ignore rules have changed.
         known: Collection[str] = live.local.observation.changes
@@ -357,6 +356,11 @@ class Scanner:
         # Pause for a multiple of the scan's duration, which bounds the load that a large folder causes.
         seconds = self._timings.rescan_pause_factor * (time.monotonic() - started_at)
         await asyncio.sleep(min(seconds, PAUSE_SECONDS_MAX - self._timings.rescan_seconds))
+
+
+def _allows_partial_scan(live: LiveCopy, paths: Container[str]) -> bool:
+    folder, is_present = live.synced_folder, live.local.disk.presence is Presence.PRESENT
+    return folder is not None and folder.mode != "mirror" and is_present and live.copy.top not in paths
 
 
 def _folder_path(live: LiveCopy) -> str:

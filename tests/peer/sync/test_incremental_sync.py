@@ -218,7 +218,7 @@ async def test_a_folder_that_returns_is_watched_again_before_any_periodic_check(
     sys.platform != "linux", reason="optional: only inotify is trusted to report every change"
 )
 @pytest.mark.parametrize("mode", ["two-way", "receive-only"])
-async def test_a_large_update_causes_no_full_scan_and_hides_no_edit(
+async def test_an_edit_among_the_writes_of_a_large_update_is_found_without_a_full_scan(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, mode: SyncMode
 ) -> None:
     timings = fast(rescan_seconds=3600)
@@ -233,13 +233,17 @@ async def test_a_large_update_causes_no_full_scan_and_hides_no_edit(
 
     def apply_and_edit(*arguments: Any, **options: Any) -> Outcome:
         outcome = apply_plan(*arguments, **options)
-        write(bens, {"photos/7": "edited at once"})
+        if row := outcome.rows.get("bens/photos/7"):
+            # Only the ctime shows this edit, and the clock for it may be coarse.
+            while (file := bens / "photos/7").stat().st_ctime_ns == row.ctime_ns:
+                file.write_text("!")
+                os.utime(file, ns=(row.signature.mtime_ns, row.signature.mtime_ns))
         return outcome
 
     def record_edit(comparison: Comparison) -> Observation:
         found = compare(comparison)
-        if comparison.only is not None:
-            edits_in_partial_scans.update(found.row_updates)
+        if comparison.only is not None and (found.has_unread or found.row_updates):
+            edits_in_partial_scans.update(comparison.only)
         return found
 
     monkeypatch.setattr("peer.sync.scan.scanner.PATHS_MAX", 10)
@@ -247,4 +251,4 @@ async def test_a_large_update_causes_no_full_scan_and_hides_no_edit(
     monkeypatch.setattr(Comparison, "run", record_edit)
     write(anas, {f"photos/{number}": str(number) for number in range(50)})
     await ana.share(anas, "boats", name="data", replace=True)
-    await until(lambda: edits_in_partial_scans == {"bens/photos/7"})
+    await until(lambda: "bens/photos/7" in edits_in_partial_scans)
