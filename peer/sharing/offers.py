@@ -157,13 +157,13 @@ class Offers:
     # --- local changes --------------------------------------------------------------------------
 
     async def offer(
-        self, group: GroupKey, version: t.FileView, manifest: Manifest, *, is_whole: bool = False
+        self, group: GroupKey, version: t.FileView, manifest: Manifest, *, has_all_files: bool = False
     ) -> None:
         """Record that a manifest came from its group or was published here, and offer the local pieces of it.
 
         The caller must have saved the manifest in the home. Offering a version again looks up its pieces
-        again. If the caller has just saved the rows of all its files, `is_whole` leaves that lookup to the background.
-        Raises `OSError` if the disk is full.
+        again. If the caller has just saved the rows of all its files, `has_all_files` leaves that lookup to the
+        background. Raises `OSError` if the disk is full.
         """
         view, share_id = self._views.get(group), version.file_id
         if self.is_offered((group, manifest.id)):
@@ -192,8 +192,8 @@ class Offers:
             held.state, held.era = OfferState.LISTED, era
         self._rejections.pop(self._share_key(held), None)
         self._compare_with_history(view, share_id)  # The version may have been withdrawn meanwhile.
-        await self._measure(held, must_save=True, is_whole=is_whole)
-        if is_whole:
+        await self._measure(held, must_save=True, has_all_files=has_all_files)
+        if has_all_files:
             self._measure_later(group, [share_id])
 
     async def relist(self, group: GroupKey, version: t.FileView, file_hashes: Collection[bytes]) -> None:
@@ -518,12 +518,12 @@ class Offers:
     # --- measuring ------------------------------------------------------------------------------
 
     async def _measure(
-        self, held: OfferedManifest, *, must_save: bool = False, is_whole: bool = False
+        self, held: OfferedManifest, *, must_save: bool = False, has_all_files: bool = False
     ) -> None:
         """Look up this device's pieces of a version, and offer them. Raises OSError if the disk is full.
 
         The result applies to all rows with this manifest in the group. Only changed rows are saved, and with
-        `must_save` also `held`. `is_whole` spares the lookup.
+        `must_save` also `held`. `has_all_files` spares the lookup.
         """
         store, pieces = self._store, held.pieces
 
@@ -532,7 +532,7 @@ class Offers:
             return (0, False) if manifest is None else store.available_pieces(held.group, manifest)
 
         async with self._lock(("measure", held.swarm_key)):
-            if is_whole or any(map(self._is_replicated, [held, *self._listed(held.swarm_key)])):
+            if has_all_files or any(map(self._is_replicated, [held, *self._listed(held.swarm_key)])):
                 have, is_whole = full_mask(pieces), True
             else:
                 have, is_whole = await asyncio.to_thread(look_up)

@@ -227,7 +227,7 @@ def _ancestors_below(path: str, known: Container[str]) -> list[str]:
 
 
 def _can_add(tree: Tree, path: str, change: TreeEntry, parents: Iterable[str]) -> bool:
-    """Whether the tree stays valid with `change` at `path`. The ancestors other than `parents` are its directories."""
+    """Whether the tree stays valid with `change` at `path`. Of its ancestors, only `parents` are checked."""
     if path in tree:
         # A directory that is still in the tree has entries.
         return _is_folder(change) or not _is_folder(tree[path])

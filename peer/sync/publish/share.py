@@ -137,9 +137,8 @@ class SharePublisher:
             tree, updates = await self._hashing.hash_whole_copy(live, found)
         except TrimaranError as error:
             if error.code == "secrets":
-                await self.scan_source(
-                    live, request
-                )  # Its error lists all secrets, so that the user decides once.
+                # The error of a complete scan lists all secrets, so that the user decides only once.
+                await self.scan_source(live, request)
             raise
         manifest = await asyncio.to_thread(build_manifest, copy, tree)
         # Parent 0 asks to create the share, so the trackers report a conflict if the name has other content.

@@ -184,8 +184,10 @@ class Placer:
         job.result.is_own_copy |= not all(is_trusted(item.content) for item in unchanged_files(batch))
         assert download.manifest is not None
         # The rows are durable now, so a first download need not wait until they are looked up again.
-        is_whole = is_last and work.takes_all and not (work.rows or work.issues or job.result.is_own_copy)
-        await self._offers.offer(copy.group, job.version, download.manifest, is_whole=is_whole)
+        has_all_files = (
+            is_last and work.takes_all and not (work.rows or work.issues or job.result.is_own_copy)
+        )
+        await self._offers.offer(copy.group, job.version, download.manifest, has_all_files=has_all_files)
         if outcome.is_outdated and job.outdated_plans + 1 < PLANS_MAX:
             raise OutdatedPlanError
         if is_last:

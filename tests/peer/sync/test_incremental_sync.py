@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 from peer.home.state_db import StateDatabase
+from peer.sharing.offers import Offers
 from peer.storage.update import Outcome, Updater
 from peer.sync.scan import watcher
 from peer.sync.scan.comparison import Comparison
@@ -252,3 +253,24 @@ async def test_an_edit_among_the_writes_of_a_large_update_is_found_without_a_ful
     write(anas, {f"photos/{number}": str(number) for number in range(50)})
     await ana.share(anas, "boats", name="data", replace=True)
     await until(lambda: "bens/photos/7" in edits_in_partial_scans)
+
+
+async def test_only_a_complete_first_copy_is_offered_without_a_lookup(
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    offer, claims = Offers.offer, []
+
+    async def record_claim(*arguments: Any, has_all_files: bool = False) -> None:
+        claims.append(has_all_files)
+        await offer(*arguments, has_all_files=has_all_files)
+
+    monkeypatch.setattr(Offers, "offer", record_claim)
+    ana, ben = await devices.add("ana"), await devices.add("ben")
+    await ana.share(write(tmp_path / "data", a="a", b="b"), "boats")
+    assert claims.count(True) == 1
+    write(tmp_path / "own/data", a="a")
+    await ben.get("boats/data", tmp_path / "own")
+    await ben.get("boats/data", tmp_path / "part", include=("a",))
+    assert claims.count(True) == 1
+    await ben.get("boats/data", tmp_path / "all")
+    assert claims.count(True) == 2
