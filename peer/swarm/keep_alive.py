@@ -69,6 +69,12 @@ class _BoundedHandler(ResponseHandler):
             abort(self.transport)
         super().close()
 
+    def abort(self) -> None:
+        """Abort the connection, and wake the reader of an unfinished body, which aiohttp would leave waiting."""
+        if self._payload is not None and not self._payload.is_eof():
+            self._payload.set_exception(aiohttp.ClientConnectionError())
+        super().abort()
+
     def connection_lost(self, exc: BaseException | None) -> None:
         self._idle.pop(self, None)
         super().connection_lost(exc)

@@ -199,6 +199,17 @@ async def test_an_aborted_request_is_not_sent_again(peer: tuple[Peer, PeerClient
         await asking
 
 
+async def test_closing_the_client_ends_a_body(peer: tuple[Peer, PeerClient, Endpoint]) -> None:
+    server, client, endpoint = peer
+    server.answer, buffer = server.answer[:-1], bytearray(len(BODY))
+    asking = asyncio.create_task(client.request(endpoint, request_into(buffer)))
+    await until(lambda: buffer[:-1] == BODY[:-1])
+    await client.close()
+    with pytest.raises(FetchError) as raised:
+        await asking
+    assert raised.value.failure is Failure.DISCONNECTED
+
+
 async def test_a_redirect_is_not_followed(peer: tuple[Peer, PeerClient, Endpoint]) -> None:
     server, client, endpoint = peer
     server.answer = b"HTTP/1.1 307 Moved\r\nLocation: /other\r\nContent-Length: 0\r\n\r\n"
