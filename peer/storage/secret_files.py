@@ -10,6 +10,7 @@ changes to those layouts.
 
 from __future__ import annotations
 
+import codecs
 import os
 import re
 import stat
@@ -90,6 +91,7 @@ _KEY_SUFFIXES: Final = (".pem", ".key")
 _PRIVATE_KEY: Final = re.compile(rb"PRIVATE KEY( BLOCK)?-----.{0,300}?[A-Za-z0-9+/]{48}", re.DOTALL)
 _SNIFFED_BYTES: Final = 8000  # As in Git, a file is binary if it has a NUL among this many bytes.
 _SEARCHED_BYTES_MAX: Final = 1 << 20
+_UTF16_MARKS: Final = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
 CONTAINS_KEY: Final = "it contains a private key"
 _DETAILS_MAX: Final = 50
 _secrets = Patterns(SECRETS)
@@ -102,8 +104,15 @@ def has_key_suffix(path: str) -> bool:
 
 def contains_private_key(start: bytes) -> bool:
     """Whether a file has a private key, given its first bytes. In a binary file, only the beginning is searched."""
-    is_binary = start.find(b"\0", 0, _SNIFFED_BYTES) >= 0
-    return _PRIVATE_KEY.search(start, 0, _SNIFFED_BYTES if is_binary else _SEARCHED_BYTES_MAX) is not None
+    if start.startswith(_UTF16_MARKS):
+        start = start.replace(b"\0", b"")  # A key is ASCII, whose other byte in UTF-16 is zero.
+    return (
+        _PRIVATE_KEY.search(start, 0, _SEARCHED_BYTES_MAX if _is_text(start) else _SNIFFED_BYTES) is not None
+    )
+
+
+def _is_text(start: bytes) -> bool:
+    return start.find(b"\0", 0, _SNIFFED_BYTES) < 0 or start.startswith(_UTF16_MARKS)
 
 
 def name_reason(relative: str, *, is_folder: bool = False) -> str:
@@ -134,7 +143,7 @@ def _own_reason(path: Path | str, status: os.stat_result, relative: str) -> str:
         return reason
     with open_regular_file(str(path)) as file:
         start = os.read(file, _SNIFFED_BYTES)
-        if len(start) == _SNIFFED_BYTES and b"\0" not in start:
+        if len(start) == _SNIFFED_BYTES and _is_text(start):
             start += os.read(file, _SEARCHED_BYTES_MAX - _SNIFFED_BYTES)
     return CONTAINS_KEY if contains_private_key(start) else ""
 
