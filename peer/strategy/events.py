@@ -61,7 +61,7 @@ class WaitReason(Enum):
     NO_PEERS = "no peer of this file can be reached"
     NO_PEERS_NO_TRACKER = "no peer of this file can be reached, and no tracker answers; trying again"
     PIECES_MISSING = "no reachable device has the rest"
-    BUSY = "all peers are busy"
+    BUSY = "all peers are busy or not responding"
     REJECTED = "the peers reject this peer's token"
     TOKEN_EXPIRED = "the token has expired and no tracker can renew it; resumes when one returns"  # noqa: S105
 
