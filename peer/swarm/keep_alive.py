@@ -87,7 +87,7 @@ class KeepAliveConnector(PeerConnector):
         super().__init__(keepalive_timeout=IDLE_SECONDS_MAX)
         # The peer id of each idle connection. The least recently used one is first.
         self._idle: dict[_BoundedHandler, str | None] = {}
-        self._factory = partial[ResponseHandler](_BoundedHandler, self._idle)
+        self._factory = partial(_BoundedHandler, self._idle)  # type: ignore[assignment]
 
     async def connect(self, req: aiohttp.ClientRequest, *arguments: Any, **options: Any) -> Connection:
         connection = await super().connect(req, *arguments, **options)
