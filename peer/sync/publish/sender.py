@@ -149,7 +149,9 @@ class VersionSender:
     ) -> None:
         """Make a merge that was published here the base. The rows lag behind it until the next update."""
         copy = live.copy
-        if copy.base is None or copy.base.manifest_id != manifest.id:
+        # A lost base may have files of a version that was pruned meanwhile. Only an update serves them again.
+        has_unlisted_files = bool(await asyncio.to_thread(self._store.index.withdrawn_locations, copy))
+        if copy.base is None or copy.base.manifest_id != manifest.id or has_unlisted_files:
             copy.is_complete = False
         # Without its row, the file is a local change, which the update keeps as a conflict copy.
         updates: RowChanges = {copy.top: None} if pending.has_conflict else {}

@@ -645,6 +645,29 @@ async def test_removing_a_version_after_a_restore_does_not_block_lost_work(
     assert read(directory_of(ana))["plan"] == b"wednesday"
 
 
+async def test_a_republished_version_serves_the_files_of_its_pruned_parent(
+    devices: Devices, ana: Device, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "AUTOMATIC_VERSIONS_RETAINED", 1)
+    monkeypatch.setattr(limits, "HISTORY_RETENTION_MS", -limits.DAY_MS)  # No version counts as recent.
+    ben = await start_syncing(devices, "ben")
+    await ana.stop()
+    snapshot = devices.trackers.snapshot()
+    await edit(ben, results="lost")
+    await ben.stop()
+    devices.trackers.restore(snapshot)
+    await ana.start()
+    await edit(ana, plan="tuesday")
+    await edit(ana, plan="wednesday")
+    assert 1 not in [version.version for version in await ana.log(SHARE)]
+    await ana.stop()
+    await ben.start()
+    await eventually(lambda: ben.log(SHARE), lambda versions: versions[-1].shared_by == "ben")
+    cat = await devices.add("cat")
+    await cat.sync.add(SHARE, directory_of(cat), mode="receive-only")
+    await arrives(directory_of(cat) / "budget", "100")
+
+
 async def test_lost_work_comes_back_if_nobody_has_the_restored_head(devices: Devices, ana: Device) -> None:
     ben = await start_syncing(devices, "ben")
     await ben.stop()
