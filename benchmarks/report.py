@@ -1,8 +1,8 @@
-"""Writes the latest saved results of the goals and two-way benchmarks into docs/benchmarks.md, with charts.
+"""Writes the latest saved results of the goals and two-way benchmarks into docs/benchmarks.md, with a chart.
 
     python -m benchmarks.report
 
-Each benchmark's section replaces the text between the comments `<!-- NAME -->` and `<!-- /NAME -->`.
+The summary and each benchmark's section replace the text between the comments `<!-- NAME -->` and `<!-- /NAME -->`.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ Row = dict[str, Any]
 TITLES = {
     "goals": {
         "folder": "10,000 files, 1 GB",
-        "real-files": "20,000 real files, median 1 kB",
+        "real-files": "20,000 small real files",
         "one-file": "One file of 1 GiB",
         "one-change": "One change among 100,000 files",
         "million-files": "One change among 1,000,000 files",
@@ -35,32 +35,53 @@ TITLES = {
         "idle": "10,000 unchanged files",
     },
 }
+DOWNLOADS = ("one-file", "folder", "real-files")  # The scenarios of the summary.
+PICTURE = "pictures/benchmarks-downloads.svg"
 # The chart's dimensions, in pixels.
 WIDTH, BAR_LEFT, BAR_WIDTH_MAX, LINE_HEIGHT = 640, 100, 470, 22
 
 
+def update_summary(page: Path) -> None:
+    """Replace the table of downloads at the top of the page, and its chart."""
+    downloads = {
+        TITLES["goals"][scenario]: saved["rows"][0]
+        for scenario in DOWNLOADS
+        if (saved := latest("goals", scenario))
+    }
+    if not downloads:
+        return
+    others = list(next(iter(downloads.values()))["others"])
+    lines = [f"| Seconds to download | Trimaran | {' | '.join(others)} |", "|---" * (len(others) + 2) + "|"]
+    for title, row in downloads.items():
+        cells = " | ".join(number(row["others"][name]) for name in others)
+        lines.append(f"| {title} | **{number(row['measured'])}** ({row['note']}) | {cells} |")
+    (page.parent / PICTURE).write_text(chart(downloads))
+    replace_section(page, "summary", [*lines, "", f"![A bar chart of the table above]({PICTURE})"])
+
+
 def update(page: Path, benchmark: str) -> None:
-    """Replace a benchmark's section of the page, and its chart."""
+    """Replace a benchmark's section of the page."""
     lines = ["| Work | Measurement | Trimaran | Others | Goal | Result |", "|---|---|---|---|---|---|"]
-    compared: list[tuple[str, Row]] = []
     runs: set[str] = set()
     for scenario, title in TITLES[benchmark].items():
-        # File names start with the date, so the last one is the latest.
-        paths = sorted(results.FOLDER.glob(f"????-??-??-{benchmark}-{scenario}.json"))
-        if not paths:
+        if (saved := latest(benchmark, scenario)) is None:
             lines.append(f"| {title} | | | | | not measured |")
             continue
-        saved = json.loads(paths[-1].read_text())
         runs.add(f"{saved['at'][:10]} ({saved['machine']['cores']} cores, {saved['note']})")
         lines += [table_row(title, row) for row in saved["rows"]]
-        compared += [(title, row) for row in saved["rows"] if row["others"]]
-    if compared:
-        picture = f"pictures/benchmarks-{benchmark}.svg"
-        (page.parent / picture).write_text(chart(compared))
-        lines += ["", f"![Bar charts of the comparisons in the table above]({picture})"]
     if runs:
         lines += ["", f"Measured on {' and '.join(sorted(runs))}."]
-    start, end = f"<!-- {benchmark} -->", f"<!-- /{benchmark} -->"
+    replace_section(page, benchmark, lines)
+
+
+def latest(benchmark: str, scenario: str) -> dict[str, Any] | None:
+    # File names start with the date, so the last one is the latest.
+    paths = sorted(results.FOLDER.glob(f"????-??-??-{benchmark}-{scenario}.json"))
+    return json.loads(paths[-1].read_text()) if paths else None
+
+
+def replace_section(page: Path, name: str, lines: list[str]) -> None:
+    start, end = f"<!-- {name} -->", f"<!-- /{name} -->"
     before, rest = page.read_text().split(start)
     _, after = rest.split(end)
     page.write_text("\n\n".join([before + start, "\n".join(lines), end + after]))
@@ -81,13 +102,12 @@ def number(value: float) -> str:
     return f"{value:,.0f}" if value >= 100 else f"{value:.3g}"
 
 
-def chart(compared: list[tuple[str, Row]]) -> str:
+def chart(downloads: dict[str, Row]) -> str:
     """Return an SVG image with one group of bars for each titled row. Each group has its own scale from zero."""
     shapes, y = [], 0
-    for title, row in compared:
+    for title, row in downloads.items():
         y += LINE_HEIGHT
-        better = "higher" if row["is_more_better"] else "lower"
-        heading = html.escape(f"{title}: {row['what'].replace('`', '')} ({better} is better)")
+        heading = html.escape(f"{title}: seconds to download")
         shapes.append(f'<text x="10" y="{y}" font-weight="bold">{heading}</text>')
         bars = {"Trimaran": row["measured"], **row["others"]}
         longest = max(bars.values()) or 1
@@ -107,5 +127,6 @@ def chart(compared: list[tuple[str, Row]]) -> str:
 
 
 if __name__ == "__main__":
+    update_summary(ROOT / "docs" / "benchmarks.md")
     for name in TITLES:
         update(ROOT / "docs" / "benchmarks.md", name)

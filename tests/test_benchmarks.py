@@ -47,17 +47,21 @@ def test_the_report_shows_the_latest_results(tmp_path: Path, monkeypatch: pytest
     results.keep("goals-folder", [row_of("folder", Measurement("seconds", 5.5, 7.7, others={"rsync": 7.7}))])
     results.keep("goals-million-files", [row_of("million-files", Measurement("CPU seconds", None, 3))])
     page = tmp_path / "benchmarks.md"
-    page.write_text("Before\n<!-- goals -->\nstale\n<!-- /goals -->\nAfter\n")
+    page.write_text(
+        "Before\n<!-- summary --><!-- /summary --><!-- goals -->\nstale\n<!-- /goals -->\nAfter\n"
+    )
     (tmp_path / "pictures").mkdir()
 
+    report.update_summary(page)
     report.update(page, "goals")
 
     text = page.read_text()
     assert "| 5.5 | rsync 7.7 | at most 7.7 | met |" in text
+    assert "| 10,000 files, 1 GB | **5.5**" in text
     assert "| refused |  | at most 3 | **missed** |" in text
     assert "| not measured |" in text
     assert text.startswith("Before\n") and text.endswith("After\n") and "stale" not in text
-    assert ">rsync<" in (tmp_path / "pictures" / "benchmarks-goals.svg").read_text()
+    assert ">rsync<" in (tmp_path / report.PICTURE).read_text()
 
 
 @pytest.mark.long
