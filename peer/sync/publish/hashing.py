@@ -45,7 +45,8 @@ class Hashing:
         Raises `TrimaranError` if a file cannot be read, or changes meanwhile.
         """
         copy, loop = live.copy, asyncio.get_running_loop()
-        hasher, started_at = Hasher(found, found.files, copy.group, self._store.index), loop.time()
+        hasher = await asyncio.to_thread(Hasher, found, found.files, copy.group, self._store.index)
+        started_at = loop.time()
         hashing = asyncio.create_task(hasher.run(self._file_threads, _CORES))
         try:
             while not hashing.done():
