@@ -176,15 +176,19 @@ class Scanner:
             await self._offers.refresh(copy.group, copy.share_id)
 
     async def _without_own_writes(self, live: LiveCopy, paths: Collection[str]) -> set[str]:
-        """Return the paths at which a scan could find news.
+        """Return the paths that may differ from their rows, or from the previous scan.
 
         Each batch of a large update causes so many events that it would otherwise be followed by a full scan.
         """
         copy, observation = live.copy, live.local.observation
 
-        def find(_: OnRead) -> set[str]:
+        def find(on_read: OnRead) -> set[str]:
             candidates = (path for path in paths if not observation.mentions(path))
-            return set(paths).difference(files_as_recorded(copy, self._store.index, candidates))
+            remaining = set(paths)
+            for path in files_as_recorded(copy, self._store.index, candidates):
+                remaining.discard(path)
+                on_read(0)  # A cancelled scan stops here.
+            return remaining
 
         return await self._scan_threads.run(find, author=Author(copy.group.name, ""))
 
