@@ -12,12 +12,14 @@ import asyncio
 from pathlib import Path
 from typing import Final
 
+from peer.errors import require_valid_name
 from peer.rpc.host import Host
 from peer.rpc.shares import conflicts, files, spooling, versions, working_copies
 from peer.storage.trash import TRASH
+from peer.sync.state.folder_settings import has_content
 from peer.web import browsing, file_manager
 from peer.web.write_locations import check_directory, check_share_path
-from trimaran.errors import NotFoundError
+from trimaran.errors import ConflictError, NotFoundError
 from trimaran.reports import TrashEntry
 
 LISTED_MAX: Final = 200
@@ -53,10 +55,22 @@ class LocalFiles:
         await check_directory(Path(live.copy.path, path).parent)
         await spooling.move_file(self._host, live, path, new_name)
 
-    async def two_way_folder(self, group: str) -> str | None:
-        """Return the path of the folder that syncs the whole group in both directions, if there is one."""
-        report = await conflicts.group_folder(self._host, group)
-        return report.folder if report is not None and report.mode == "two-way" else None
+    async def create_folder(self, group: str, name: str) -> str:
+        """Create the directory for a new share in the group's default folder, and return its path."""
+        require_valid_name(name)
+        parent = await asyncio.to_thread(spooling.group_folder, self._host.options.home_folder, group)
+        path = await check_directory(parent / name)
+        (await self._host.engine()).sync.copies.reject_checked_mirror(str(path))
+        if await asyncio.to_thread(has_content, str(path)):
+            message = f"{path} exists already. Nothing was changed."
+            raise ConflictError(message, code="target-exists", hint="Choose another name.")
+        await asyncio.to_thread(path.mkdir, exist_ok=True)
+        return str(path)
+
+    async def create_subfolder(self, group: str, name: str, path: str) -> None:
+        live = await spooling.publishing_copy(self._host, group, name)
+        await check_directory(Path(live.copy.path, path))
+        await spooling.create_directory(self._host, live, path)
 
     async def list_trash(self, group: str, search: str = "") -> object:
         rows, search = await versions.list_trash(self._host, None), search.casefold()

@@ -26,7 +26,7 @@ from peer.rpc.host import Host, Seconds, handles
 from peer.rpc.shares import conflicts, files, replica_wait
 from peer.sharing.file_rights import FilePermissions
 from peer.storage import sqlite_files
-from peer.storage.atomic import Tree, rename_new
+from peer.storage.atomic import PROCESS_UMASK, Tree, rename_new
 from peer.storage.trash import Trash, make_trash
 from peer.storage.unsafe_paths import first_unsafe_path, git_markers_above, reject_group_folder, reject_homes
 from peer.sync.state import metadata
@@ -90,12 +90,11 @@ async def save_into(
 ) -> Path:
     """Save an uploaded file at `path` inside a working copy, and return its absolute path.
 
-    An existing file goes to the trash. No symbolic link is followed. Raises `TrimaranError` and `OSError`.
+    Missing directories are created. An existing file goes to the trash. No symbolic link is followed.
+    Raises `TrimaranError` and `OSError`.
     """
     copy = live.copy
-    for part in path.split("/"):
-        require_valid_name(part, check_name)
-    await asyncio.to_thread(reject_homes, host.home.folder, Path(copy.path, path))
+    await _check_new_path(host, copy, path)
     # The spool is in the metadata directory, so that a partial upload is never published.
     folder = live.synced_folder
     async with live.lock:
@@ -111,13 +110,32 @@ async def save_into(
         with Tree(copy.folder) as tree, Tree(spooled.parent) as source:
             if (copy.folder / target).is_file():
                 trash.put(copy, tree, target)
-            rename_new(source.at(spooled.name), tree.at(target))
+            rename_new(source.at(spooled.name), tree.at(target, folder_mode=0o777 & ~PROCESS_UMASK))
 
     try:
         await conflicts.change_files(host, live, place)
     finally:
         await asyncio.to_thread(spooled.unlink, missing_ok=True)
     return copy.folder / target
+
+
+async def create_directory(host: Host, live: LiveCopy, path: str) -> None:
+    """Create a directory and its parents inside a working copy. Raises `TrimaranError` and `OSError`."""
+    copy = live.copy
+    await _check_new_path(host, copy, path)
+
+    def create(_: Trash) -> None:
+        _reject_unsafe_path(copy, path)
+        with Tree(Path(copy.path)) as tree:
+            tree.at(f"{path}/.", folder_mode=0o777 & ~PROCESS_UMASK)
+
+    await conflicts.change_files(host, live, create)
+
+
+async def _check_new_path(host: Host, copy: WorkingCopy, path: str) -> None:
+    for part in path.split("/"):
+        require_valid_name(part, check_name)
+    await asyncio.to_thread(reject_homes, host.home.folder, Path(copy.path, path))
 
 
 async def move_file(host: Host, live: LiveCopy, path: str, new_name: str | None) -> None:

@@ -17,9 +17,9 @@ import { People } from "/people.js";
 import { Redundancy } from "/replicas.js";
 import { isAccessKey } from "/roles.js";
 import { folderRoute, routeTo, setSearch, shareRef } from "/routes.js";
-import { DropZone, FilePicker, sharePath, uploadAndShare, uploadInto } from "/sharing.js";
+import { DropZone, FilePicker, NewFolderDialog, sharePath, uploadAndShare, uploadEntriesInto, uploadInto } from "/sharing.js";
 import { itemOfShare } from "/sources.js";
-import { StartDialog } from "/selective_sync.js";
+import { SyncDialog } from "/selective_sync.js";
 import { SyncState } from "/sync.js";
 import { Trash } from "/trash.js";
 
@@ -47,6 +47,7 @@ export function Group({
   const [dialog, setDialog] = useState("");
   const [opened, setOpened] = useState(null);
   const picker = useRef();
+  const folderPicker = useRef();
   const sourceRef = useRef();
   const [order, setOrder] = useState({ sort: "name", descending: false });
   useEffect(() => setOpened(null), [route]);
@@ -59,10 +60,18 @@ export function Group({
   const fileOf = (name) => files.find((file) => file.name === name);
   const folder = tab === "files" && path.length > 0 && fileOf(path[0]);
   const openedFile = opened && fileOf(opened.file.name);
+  const isInFolder = folder?.kind === "folder";
+  const toItem = (file) => ({ name: file.webkitRelativePath || file.name, file });
   const share = (picked) =>
-    folder?.kind === "folder"
-      ? uploadInto(group.name, path, picked)
+    isInFolder
+      ? uploadInto(group.name, path, picked.map(toItem))
       : uploadAndShare({ group, files, rows, defaultFolder }, picked);
+  const sharePicked = ({ target }) => {
+    share([...target.files]);
+    target.value = "";
+  };
+  const shareFolders = (entries) =>
+    isInFolder ? uploadEntriesInto(group.name, path, entries) : setDialog("dropped");
   const listing = {
     key: JSON.stringify([path, search]),
     group,
@@ -77,7 +86,7 @@ export function Group({
     if (!path.length) {
       return html`<${Shares} ...${listing} files=${files}/>`;
     }
-    if (folder?.kind === "folder") {
+    if (isInFolder) {
       return html`<${Folder} ...${listing} file=${folder} path=${path.slice(1)}/>`;
     }
     return html`<div class="empty"><h2>${group.name} has no folder ${path[0]}</h2>
@@ -91,11 +100,12 @@ export function Group({
       return html`<${Trash} group=${group} files=${files}/>`;
     }
     return html`<${DropZone} group=${group.name} onFiles=${mayShare && share}
-      onFolder=${() => setDialog("dropped")}>${fileList()}<//>`;
+      onFolders=${shareFolders}>${fileList()}<//>`;
   };
   const shareName = folder ? folder.name : "";
   const covering = synced.filter(({ name }) => !name || name === shareName);
   const summarized = shareName ? covering : synced;
+  const offersSync = !shareName || !covering.some(({ name }) => name || !mayShare);
   const mayInvite = mayShare && !group.is_key && !isAccessKey(me);
   return html`<div class="title"><${Breadcrumb} group=${group.name} path=${tab === "files" ? path : []}/>
       ${tab === "files" && html`<${Search} key=${JSON.stringify(path)} search=${search} within=${path.at(-1) ?? group.name}/>`}
@@ -104,18 +114,18 @@ export function Group({
         mayShare &&
         html`<${Menu} main label="Share" items=${[
           { text: "Files…", onClick: () => picker.current.click() },
-          { text: "A folder, or a large file…", onClick: () => setDialog("share") },
+          isInFolder
+            ? { text: "A folder…", onClick: () => folderPicker.current.click() }
+            : { text: "A folder, or a large file…", onClick: () => setDialog("share") },
+          { text: "New folder…", onClick: () => setDialog("new-folder") },
         ]}><${Icon} name="plus"/>Share<//>
-        <input ref=${picker} type="file" multiple hidden
-          onChange=${({ target }) => {
-            share([...target.files]);
-            target.value = "";
-          }}/>`
+        <input ref=${picker} type="file" multiple hidden onChange=${sharePicked}/>
+        ${isInFolder && html`<input ref=${folderPicker} type="file" webkitdirectory hidden onChange=${sharePicked}/>`}`
       }</div>
     ${!isOffline && html`<${Redundancy} group=${group} files=${files}/>`}
     <div class="tab-line"><${Tabs} group=${group} tab=${tab}/>
       ${folder && html`<button class="plain" onClick=${() => setOpened(itemOfShare(folder))}><${Icon} name="clock"/>Versions</button>`}
-      ${!covering.length && html`<button class="plain" onClick=${() => setDialog("sync")}><${Icon} name="sync"/>${summarized.length ? "Sync all" : "Sync"}</button>`}
+      ${offersSync && html`<button class="plain" onClick=${() => setDialog("sync")}><${Icon} name="sync"/>Sync</button>`}
       ${summarized.length > 0 && html`<a class="sync-link" href=${routeTo("sync")}><${SyncState} folders=${summarized}/></a>`}</div>
     <${Notes} group=${group.name} rows=${rows} problems=${problems}/>
     ${tabContent()}
@@ -126,6 +136,7 @@ export function Group({
       row=${rows.get(openedFile.name)}
       me=${me} onClose=${() => setOpened(null)}/>`
     }
+    ${dialog === "new-folder" && html`<${NewFolderDialog} group=${group.name} parent=${isInFolder ? path : []} onClose=${close}/>`}
     ${dialog === "invite" && html`<${InviteDialog} group=${group} me=${me} onClose=${close}/>`}
     ${
       (dialog === "share" || dialog === "dropped") &&
@@ -139,8 +150,8 @@ export function Group({
     }
     ${
       dialog === "sync" &&
-      html`<${StartDialog} group=${group} name=${shareName} files=${files} defaultFolder=${defaultFolder}
-        existingPath=${rows.get(shareName)?.path} onClose=${close}/>`
+      html`<${SyncDialog} group=${group} name=${shareName} files=${files} defaultFolder=${defaultFolder}
+        rows=${rows} synced=${synced} onDialog=${setDialog} onClose=${close}/>`
     }`;
 }
 

@@ -121,9 +121,37 @@ export function SelectionDialog({ folder, files, onClose }) {
       <button class="main" disabled=${busy} onClick=${() => run(apply)}>Apply</button></div><//>`;
 }
 
+/**
+ * Starts to sync the share `name`, or asks what to sync if that is "". `rows` and `synced` are as the `Group` view has
+ * them, and `onDialog` opens another of its dialogs.
+ */
+export function SyncDialog({ group, name, files, rows, synced, defaultFolder, onDialog, onClose }) {
+  const [chosen, setChosen] = useState(name || null);
+  if (chosen !== null) {
+    return html`<${StartDialog} group=${group} name=${chosen} files=${files} defaultFolder=${defaultFolder}
+      existingPath=${rows.get(chosen)?.path} onClose=${onClose}/>`;
+  }
+  const isSynced = (share) => synced.some((folder) => folder.name === share);
+  const folders = files.filter((file) => file.kind === "folder" && !isSynced(file.name)).slice(0, ENTRIES_SHOWN);
+  const folderButton = (file) => html`<li key=${file.name}><button class="name" onClick=${() => setChosen(file.name)}>
+    <${Icon} name=${iconOf(file)}/><${SafeName}>${file.name}<//></button></li>`;
+  return html`<${Dialog} title=${`Sync with ${group.name}`} onClose=${onClose}>
+    <h3>${canWrite(group) ? "Work together in a folder" : "Keep one folder up to date"}</h3>
+    ${folders.length > 0 && html`<ul class="chooser" aria-label="Shared folders">${folders.map(folderButton)}</ul>`}
+    ${
+      canWrite(group) &&
+      html`<div class="row"><button onClick=${() => onDialog("new-folder")}>New folder…</button>
+      <button onClick=${() => onDialog("share")}>A folder on this device…</button></div>`
+    }
+    <h3>Download everything</h3>
+    <p class="quiet">This device gets all files of ${group.name}, and their updates. Your changes to them are not shared.</p>
+    <div class="row"><button disabled=${isSynced("")} onClick=${() => setChosen("")}>Download everything…</button></div><//>`;
+}
+
 /** Starts to sync a group, or its share `name`. `existingPath` is this device's working copy of that share. */
-export function StartDialog({ group, name, files, defaultFolder, existingPath, onClose }) {
-  const [publishes, setPublishes] = useState(canWrite(group));
+function StartDialog({ group, name, files, defaultFolder, existingPath, onClose }) {
+  const mayPublish = Boolean(name) && canWrite(group);
+  const [publishes, setPublishes] = useState(mayPublish);
   const [deselected, setDeselected] = useState([]);
   const [path, setPath] = useState(existingPath);
   const [isPicking, setPicking] = useState(false);
@@ -155,7 +183,7 @@ export function StartDialog({ group, name, files, defaultFolder, existingPath, o
     <p>The selected files, and new ones, are downloaded to <code>${path ?? ["~", defaultFolder, name].filter(Boolean).join("/")}</code></p>
     ${files.length > 0 && html`<${Tree} group=${group.name} name=${name} files=${files} deselected=${deselected} onChange=${setDeselected}/>`}
     ${
-      canWrite(group) &&
+      mayPublish &&
       html`<label class="row"><input type="checkbox" checked=${publishes} onChange=${() => setPublishes(!publishes)}/>Publish my changes</label>`
     }
     ${error && html`<${ErrorNote} error=${error}/>`}

@@ -4,7 +4,7 @@
 
 import { html, useEffect, useRef, useState } from "/preact.js";
 import { ApiError, callAction, uploadFile, withHints } from "/api.js";
-import { Dialog, ErrorNote, Icon, SafeName, iconOf, showPrompt, showToast } from "/components.js";
+import { Dialog, ErrorNote, Icon, SafeName, iconOf, showPrompt, showToast, useAction } from "/components.js";
 import { formatList, pluralize } from "/format.js";
 import { runJob, runSingleJob } from "/jobs.js";
 
@@ -94,18 +94,74 @@ export async function uploadAndShare(target, picked) {
 }
 
 /**
- * Upload browser `File` objects into a shared folder. `folder` is the share's name followed by the folder names
- * inside it. The files go to the share's synced folder, which publishes them.
+ * Upload into a shared folder. `folder` is the share's name followed by the folder names inside it. The items go to
+ * the share's synced folder, which publishes them.
+ *
+ * Each item is {name, file}: a path below `folder`, and a browser `File`, which an empty directory lacks.
  */
-export async function uploadInto(group, folder, picked) {
-  const isDone = await runJob("Uploading", picked, (file, onProgress) =>
-    uploadFile(group, folder, file, onProgress),
-  );
+export async function uploadInto(group, folder, items) {
+  const isDone = await runJob("Uploading", items, ({ name, file }, onProgress) => {
+    const path = [...folder, ...name.split("/")];
+    return file ? uploadFile(group, path.slice(0, -1), file, onProgress) : createFolder(group, path);
+  });
   if (isDone) {
     showToast(
-      `${pluralize(picked.length, "file")} uploaded to ${folder.at(-1)}. Any replaced files are in the trash.`,
+      `${pluralize(items.length, "file")} uploaded to ${folder.at(-1)}. Any replaced files are in the trash.`,
     );
   }
+}
+
+/** Upload dropped `FileSystemEntry` objects, with everything below them, like `uploadInto`. */
+export async function uploadEntriesInto(group, folder, entries) {
+  const items = [];
+  if (await runJob("Reading", entries, (entry) => collectItems(entry, entry.name, items))) {
+    await uploadInto(group, folder, items);
+  }
+}
+
+async function collectItems(entry, name, items) {
+  if (!entry.isDirectory) {
+    items.push({ name, file: await new Promise((resolve, reject) => entry.file(resolve, reject)) });
+    return;
+  }
+  const reader = entry.createReader();
+  const readPage = () => new Promise((resolve, reject) => reader.readEntries(resolve, reject));
+  let page = await readPage();
+  if (!page.length) {
+    items.push({ name });
+  }
+  for (; page.length; page = await readPage()) {
+    for (const child of page) {
+      await collectItems(child, `${name}/${child.name}`, items);
+    }
+  }
+}
+
+/** Create a directory inside a share, or a new shared folder if the path has only one name. */
+async function createFolder(group, [name, ...inside]) {
+  if (inside.length) {
+    await callAction("ui.create_subfolder", { group, name, path: inside.join("/") });
+    return;
+  }
+  const path = await callAction("ui.create_folder", { group, name });
+  await callAction("sync.add", { shared: `${group}/${name}`, path, mode: "two-way" });
+  showToast(`${name} is shared. Put your files into ${path}.`);
+}
+
+/** Asks for the name of a new folder. `parent` is as in `uploadInto`, and is empty at the top of the group. */
+export function NewFolderDialog({ group, parent, onClose }) {
+  const [name, setName] = useState("");
+  const [busy, error, run] = useAction();
+  const submit = (event) => {
+    event.preventDefault();
+    run(() => createFolder(group, [...parent, name.trim().normalize()]).then(onClose));
+  };
+  return html`<${Dialog} title=${`New folder in ${parent.at(-1) ?? group}`} onClose=${onClose}>
+    <form onSubmit=${submit}>
+      <label>Name of the new folder<input value=${name} onInput=${(event) => setName(event.target.value)}/></label>
+      ${error && html`<${ErrorNote} error=${error}/>`}
+      <div class="buttons"><button type="button" onClick=${onClose}>Cancel</button>
+        <button class="main" disabled=${busy || !name.trim()}>Create</button></div></form><//>`;
 }
 
 /** Share a local path in place, and with `sync` keep it in two-way sync. Ask before replacing a share or publishing files that look like secrets. */
@@ -163,22 +219,16 @@ export async function sharePath(target, { path, name, sync }) {
     if (!report) {
       return;
     }
-    // A share has only one two-way folder on a device, and the group's folder receives every new share.
-    // The daemon is asked, because the `synced` document can be seconds old.
-    const groupFolder = sync && (await callAction("ui.two_way_folder", { group }));
     if (sync) {
       const shared = `${group}/${name}`;
       const { exclude, allow_secrets } = answers;
-      if (!groupFolder) {
-        await callAction("sync.add", { shared, path, mode: "two-way", exclude, allow_secrets });
-      }
+      await callAction("sync.add", { shared, path, mode: "two-way", exclude, allow_secrets });
       if (!existing.size) {
         await callAction("sync.editors", { shared, editors: "all" });
       }
     }
     const status = report.is_waiting ? "will be shared when a tracker is reachable" : "is shared";
-    const where = groupFolder ? [`From now on, edit it in your synced folder, ${groupFolder}.`] : [];
-    showToast([`${name} ${status}.`, ...where, ...report.warnings].join(" "));
+    showToast([`${name} ${status}.`, ...report.warnings].join(" "));
   });
 }
 
@@ -188,8 +238,8 @@ export const hasChanges = (group, file, row) =>
 export const shareChanges = (group, file, row) =>
   sharePath({ group, files: [file] }, { path: row.path, name: file.name });
 
-/** Accepts files that are dropped on its children. A dropped folder triggers `onFolder` instead. */
-export function DropZone({ group, onFiles, onFolder, children }) {
+/** Accepts files that are dropped on its children. `onFolders` gets the `FileSystemEntry` of each folder. */
+export function DropZone({ group, onFiles, onFolders, children }) {
   const [isOver, setOver] = useState(false);
   const handleDragOver = (event) => {
     if (!event.dataTransfer.types.includes("Files")) {
@@ -216,7 +266,7 @@ export function DropZone({ group, onFiles, onFolder, children }) {
       onFiles(files);
     }
     if (files.length < items.length) {
-      onFolder();
+      onFolders(items.map((item) => item.webkitGetAsEntry()).filter((entry) => entry?.isDirectory));
     }
   };
   return html`<section class=${`browser${isOver ? " over" : ""}`} aria-label="Files" onDragOver=${handleDragOver} onDrop=${handleDrop}

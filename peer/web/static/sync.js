@@ -81,7 +81,7 @@ function stateOf(folder) {
 export function SyncState({ folders }) {
   const state = Object.keys(STATES).find((candidate) => folders.map(stateOf).includes(candidate));
   const { tone, icon, text } = STATES[state];
-  const count = folders.flatMap((folder) => folder.unpublished).length;
+  const count = folders.flatMap((folder) => (folder.mode === "receive-only" ? [] : folder.unpublished)).length;
   const waits = ["offline", "paused"].includes(state) && count > 0;
   // A report lists at most 100 paths.
   const changes = count < 100 ? pluralize(count, "change waits", "changes wait") : "many changes wait";
@@ -152,7 +152,7 @@ function Activity({ folder }) {
   const asked = folder.questions.flatMap((question) => question.paths);
   const rows = [
     [
-      folder.mode === "receive-only" ? "Changed only here" : "Not published yet",
+      folder.mode === "receive-only" ? "Not shared" : "Not published yet",
       names(folder.unpublished.filter((path) => !asked.includes(path))),
     ],
     ["To download", names(folder.missing)],

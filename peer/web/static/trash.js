@@ -15,7 +15,7 @@ import {
 } from "/components.js";
 import { formatDate, formatSize, formatTime, pluralize } from "/format.js";
 import { useQuery } from "/queries.js";
-import { canWrite, isAdmin } from "/roles.js";
+import { isAdmin } from "/roles.js";
 import { shareRef, versionRef } from "/routes.js";
 
 const FOLDERS_SHOWN = 10;
@@ -176,7 +176,7 @@ function RemovedShares({ group }) {
     });
   const shown = [...files].reverse().slice(0, isAll ? files.length : REMOVED_MAX);
   const restoreControl = (file) => {
-    if (!(isAdmin(group) || (file.is_automatic && canWrite(group)))) {
+    if (!isAdmin(group)) {
       return html`<span class="quiet">Until ${formatDate(file.retained_until)}</span>`;
     }
     return html`<button class="small" disabled=${busy} aria-label=${`Restore ${file.name} for the group`}

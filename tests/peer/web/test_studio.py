@@ -149,7 +149,7 @@ async def test_a_studio_needs_no_terminal(browser: Browser, desktops: list[Deskt
         link = await ana.page.get_by_label("Link", exact=True).input_value()
         await click(ana.page, "Done")
         await desktop.set_up(browser, name, link)
-        await click(desktop.page, "Sync", "Start syncing")
+        await click(desktop.page, "Sync", "Campaign", "Start syncing")
     await until_content("first", ben.campaign / "brief.txt", cho.campaign / "brief.txt")
 
     def everywhere(name: str) -> list[Path]:
@@ -198,7 +198,7 @@ async def test_a_studio_needs_no_terminal(browser: Browser, desktops: list[Deskt
     await ben.page.get_by_role("link", name="photos").click()
     await button(ben.page, "list.txt").wait_for()
     picture = {"name": "cover.txt", "mimeType": "text/plain", "buffer": b"cover"}
-    await ben.page.locator("input[type=file]").set_input_files(picture)
+    await ben.page.locator("input[multiple]").set_input_files(picture)
     await until_content("cover", *everywhere("photos/cover.txt"))
     await ben.page.get_by_text(SAFE).wait_for()
 
@@ -220,7 +220,7 @@ async def test_a_studio_needs_no_terminal(browser: Browser, desktops: list[Deskt
     assert ca_keys[0] != ca_keys[1] == ca_keys[2]
 
     await replacement.set_up(browser, "", link)
-    await click(replacement.page, "Sync", "Start syncing")
+    await click(replacement.page, "Sync", "Campaign", "Start syncing")
     await until_content("cover", replacement.campaign / "photos/cover.txt")
     await replacement.offer_itself()
     await click(ben.page, "Approve Ana/anas-new", "Approve and share the CA key")

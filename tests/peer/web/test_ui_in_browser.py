@@ -20,7 +20,7 @@ from peer.sharing.publish import publish_manifest
 from peer.storage.trash import TRASH
 from peer.web import browsing
 from testkit.browser import WANTS_SCREENSHOTS, Browser, assert_accessible, take_screenshot
-from testkit.files import paths_below, read
+from testkit.files import arrives, paths_below, read, write
 from testkit.peers.devices import Device, Devices, fails
 from testkit.trackers.in_memory import stop_node
 from testkit.waiting import eventually, until
@@ -541,7 +541,7 @@ async def test_start_and_stop_syncing_a_group(
     (folder / "notes.txt").write_text("mine")
     page = await browser.open(await ben.ui())
     await button(page, "Sync").click()
-    await page.get_by_label("Publish my changes").uncheck()
+    await button(page, "Download everything…").click()
     await button(page, "Another folder…").click()
     for name in ("Trimaran", "boats", "Sync to boats", "Start syncing"):
         await button(page.get_by_role("dialog"), name).click()
@@ -574,7 +574,8 @@ async def test_every_synced_folder_is_listed_and_can_be_stopped(
         await ana.sync.add(f"boats/{name}", home_folder / name)
     await ana.sync.add("boats/site", home_folder / "deployed", mode="mirror")
     page = await browser.open(await ana.ui())
-    await button(page, "Sync all").click()
+    await button(page, "Sync").click()
+    await button(page, "Download everything…").click()
     await button(page, "Start syncing").click()
 
     def row(path: str) -> Any:
@@ -605,36 +606,74 @@ async def test_every_synced_folder_is_listed_and_can_be_stopped(
     await eventually(sizes, lambda found: found == {"site": 10, "plans": 30})
 
 
-async def test_two_way_sync_and_watched_folders(
-    devices: Devices, browser: Browser, home_folder: Path, monkeypatch: pytest.MonkeyPatch
+async def test_working_together_and_downloading_everything_at_the_default_paths(
+    devices: Devices, browser: Browser, home_folder: Path, tmp_path: Path
 ) -> None:
-    # The browser learns about a new synced folder only with the next poll, and must not depend on that.
-    monkeypatch.setattr("peer.web.transfers.SYNCED_SECONDS", 3600)
-    ana = await devices.add("ana")
-    make_file(home_folder, "work/plan.txt", 10)
-    make_file(home_folder, "site/index.html", 10)
-
-    async def editors_and_sizes() -> dict[str, tuple[str, int]]:
-        return {file.name: (file.editors, file.size_bytes) for file in await ana.ls("boats")}
-
+    ana, ben, crew = await devices.add("ana"), await devices.add("ben"), home_folder / "Trimaran/boats"
+    await ben.sync.add("boats/plans", write(tmp_path / "bens", plan="first"))
+    write(home_folder / "site", index="index")
     page = await browser.open(await ana.ui())
-    await button(page, "Sync").click()
-    await button(page, "Another folder…").click()
-    for name in ("work", "Sync to work", "Start syncing", "Sync both ways"):
-        await button(page.get_by_role("dialog"), name).click()
-    await wait_until_local(page, "plan.txt")
-    assert await editors_and_sizes() == {"plan.txt": ("all", 10)}
-    await choose(page, "plan.txt", "Stop letting all members edit")
+    dialog = page.get_by_role("dialog")
 
+    async def start(*names: str) -> None:
+        await dialog.wait_for(state="detached")
+        await button(page, "Sync").click()
+        for name in names:
+            await button(dialog, name).click()
+
+    await start()
+    await button(dialog, "plans").wait_for()
+    await assert_accessible(page)
+    await button(dialog, "plans").click()
+    await button(dialog, "Start syncing").click()
+    await start("Download everything…", "Start syncing")
+    await start("A folder on this device…", "site", "Share site")
+    await page.get_by_text("site is shared.").wait_for()
+    await start("New folder…")
+    await page.get_by_label("Name of the new folder").fill("work")
+    await button(dialog, "Create").click()
+    await page.get_by_text("work is shared.").wait_for()
+    await choose(page, "site", "Stop letting all members edit")
+
+    await arrives(crew / "plans/plan", "first")
+    for folder in (crew / "plans", crew / "work", home_folder / "site"):
+        write(folder, added="123")
+    expected = {("plans", "all", 8), ("work", "all", 3), ("site", "owner", 8)}
+    await eventually(
+        lambda: ana.ls("boats"),
+        lambda files: {(file.name, file.editors, file.size_bytes) for file in files} == expected,
+    )
+
+
+async def test_what_is_dropped_or_created_in_a_folder_stays_in_its_share(
+    devices: Devices, browser: Browser, home_folder: Path, tmp_path: Path
+) -> None:
+    ana, work = await devices.add("ana"), write(home_folder / "work", {"logo/old": "old"})
+    await ana.sync.add("boats/work", work)
+    dropped = write(tmp_path / "dropped", {"deep/new": "new"})
+    (dropped / "empty").mkdir()
+    page = await browser.open(await ana.ui())
+    for name in ("work", "logo"):
+        await page.get_by_role("link", name=name).click()
+    box = await button(page, "old").bounding_box()
+    assert box is not None
+    session = await page.context.new_cdp_session(page)
+    data = {"items": [], "files": [str(dropped)], "dragOperationsMask": 1}
+    for kind in ("dragEnter", "dragOver", "drop"):
+        await session.send(
+            "Input.dispatchDragEvent", {"type": kind, "x": box["x"], "y": box["y"], "data": data}
+        )
+    await page.locator("input[webkitdirectory]").set_input_files(write(tmp_path / "picked", one="one"))
     await button(page, "Share").click()
-    await page.get_by_role("menuitem", name="A folder").click()
-    await button(page.get_by_role("dialog"), "site").click()
-    await button(page.get_by_role("dialog"), "Share site").click()
-    await page.get_by_text("site is shared. From now on, edit it in your synced folder").wait_for()
-    await until((home_folder / "work/site/index.html").exists)
-    make_file(home_folder, "work/site/index.html", 20)
-    expected = {"plan.txt": ("owner", 10), "site": ("all", 20)}
-    await eventually(editors_and_sizes, lambda found: found == expected)
+    await page.get_by_role("menuitem", name="New folder").click()
+    await page.get_by_label("Name of the new folder").fill("created")
+    await button(page, "Create").click()
+
+    await page.get_by_role("link", name="created").wait_for()
+    await until((work / "logo/dropped/empty").is_dir)
+    expected = {"logo/old", "logo/dropped/deep/new", "logo/picked/one"}
+    await eventually(lambda: ana.file_paths("boats/work"), lambda paths: set(paths) == expected)
+    assert len(await ana.ls("boats")) == 1
 
 
 async def test_set_bandwidth_limits(devices: Devices, browser: Browser) -> None:

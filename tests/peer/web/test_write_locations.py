@@ -118,7 +118,7 @@ async def test_a_revert_does_not_write_to_a_synced_file_in_an_unsafe_location(
     for text in ("first", "second"):
         source.write_text(text)
         await ana.share(source, "boats", name="file", replace=True)
-    await ana.sync.add("boats/file", source, mode="two-way")
+    await ana.sync.add("boats/file", source, mode="send-only")
     assert await error_code(web_ui, "client.restore", shared="boats/file@1") == REJECTED
 
 
