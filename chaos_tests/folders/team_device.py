@@ -95,11 +95,8 @@ class Device:
         with self.client() as client:
             for name, version in versions.items():
                 top = client.files.stat(f"{GROUP}/{name}@{version}")
-                if top.kind == "file":
-                    published.add((name, top.size_bytes))
-                    continue
                 for entry in client.files.entries(top, recursive=True):
                     if entry.kind == "file":
-                        published.add((f"{name}/{entry.path}", entry.size_bytes))
+                        published.add((entry.path, entry.size_bytes))
         differences = published ^ {(path, len(content)) for path, content in on_disk.items()}
         return f"{self.user} differs from {versions} in {sorted(differences)}" if differences else ""

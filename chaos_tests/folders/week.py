@@ -2,7 +2,7 @@
 
     python -m chaos_tests.folders.week [--seeds 3 | --seed N] [--days DAY,...]
 
-Every day, the users save, rename and delete files in a group folder, and a daemon and the Raft leader are killed. Most
+Every day, the users save, rename and delete files in a shared folder, and a daemon and the Raft leader are killed. Most
 days add one more difficulty; see `DAYS`. Nobody runs a repair command. The checks are:
 
 - While a video is stuck, the devices that are awake converge on all other files.
@@ -103,7 +103,7 @@ class Week:
                         if device is not owner:
                             client.groups.join(GROUP)
                             admin.members.accept(GROUP, device.user, "member")
-                        client.sync.add(GROUP, device.directory, mode="two-way", allow_mass_deletion=True)
+                        client.sync.add(f"{GROUP}/work", device.directory, allow_mass_deletion=True)
 
         await asyncio.to_thread(start_syncing)
         await self._until_solved(self._convergence_problem)
@@ -170,7 +170,7 @@ class Week:
         self._disks.resize(DISK_BYTES)
 
     async def reorganize(self) -> None:
-        """Move directories and top-level entries, while another user saves a new file in each old location."""
+        """Move directories and files, while another user saves a new file in each old location."""
         moves = [
             ("inbox/scans", "inbox/receipts"),
             ("inbox", "archive"),

@@ -17,7 +17,6 @@ from peer.paths import (
     METADATA_FOLDER,
     base_name,
     canonical_name,
-    covering_path,
     is_internal_name,
     outermost_paths,
     parent_of,
@@ -36,7 +35,7 @@ _INCLUDE_LINE: Final = "#include .gitignore"
 # The files that mark a generated directory; see PEP 405 and https://bford.info/cachedir/.
 _MARKERS: Final = {"pyvenv.cfg": "it is a virtual environment", "CACHEDIR.TAG": "it is a cache directory"}
 _RULE_FILES: Final = frozenset(map(canonical_name, (IGNORE_FILE, ".gitignore", *_MARKERS)))
-# Held while withheld paths change, because the shares of a group folder have one list.
+# Held while withheld paths change, because an answer can arrive during an update.
 _lock = threading.Lock()
 
 
@@ -51,20 +50,16 @@ class _Rules(NamedTuple):
 class Ignores:
     """The rules for the share at `path`. Each ignore file is read once, when it is first needed.
 
-    As in the index, paths are relative to the share's parent. In a group folder, that directory's rules apply too.
+    As in the index, paths are relative to the share's parent.
     The negated patterns in this device's `exclude` option override the rules.
     """
 
-    def __init__(self, path: Path, *, in_group_folder: bool, exclude: Sequence[str] = ()) -> None:
+    def __init__(self, path: Path, *, exclude: Sequence[str] = ()) -> None:
         self._parent = path.parent
         self._exclude = exclude
-        self._prefix = "" if in_group_folder else f"{path.name}/"  # The rules apply only below this.
-        # The share may also have a list from before it became part of the group folder.
-        self._list_files = {
-            prefix: self._parent / prefix / METADATA_FOLDER / "withheld"
-            for prefix in (self._prefix, f"{path.name}/")
-        }
-        self._rules = {} if in_group_folder else {"": _Rules()}
+        self._prefix = f"{path.name}/"  # The rules apply only below this.
+        self._withheld_file = path / METADATA_FOLDER / "withheld"
+        self._rules = {"": _Rules()}
 
     def check(self, path: str, *, is_folder: bool) -> PathIssue | None:
         """Return why an entry is not published, or None. The caller has checked the directories above it."""
@@ -97,17 +92,12 @@ class Ignores:
             yield path
 
     @contextmanager
-    def protecting(self, changed: Iterable[str], renamed: tuple[str, str] | None = None) -> Iterator[None]:
-        """Withhold what is no longer ignored after the block has applied the group's changes. Raises `OSError`.
-
-        `renamed` has the old and the new name of a share that the block renames.
-        """
+    def protecting(self, changed: Iterable[str]) -> Iterator[None]:
+        """Withhold what is no longer ignored after the block has applied the group's changes. Raises `OSError`."""
         directories = {
             parent_of(path) for path in changed if is_rule_file(path) and path.startswith(self._prefix)
         }
-        if self._prefix:
-            renamed = None  # The rules and the list are inside the share, and move with it.
-        if not directories and not renamed:
+        if not directories:
             yield
             return
         with _lock:
@@ -115,13 +105,9 @@ class Ignores:
                 path for directory in outermost_paths(directories) for path in self.private_paths(directory)
             }
             earlier = self._withheld
-            if renamed:
-                old, new = renamed
-                paths = earlier.union(self.private_paths(old))
-                private |= {new + path.removeprefix(old) for path in paths if covering_path(path, {old})}
             self._save(earlier | private)  # After a crash in the block, all of them are withheld.
             yield
-            self._rules = {"": _Rules()} if self._prefix else {}
+            self._rules = {"": _Rules()}
             with suppress(OSError):  # The changes are applied, and a longer list is safe.
                 # A path stays withheld if its rule returns, because a running scan may have read the previous rules.
                 withheld = earlier.union(filter(self._is_exposed, private))
@@ -145,21 +131,17 @@ class Ignores:
 
     @cached_property
     def _withheld(self) -> set[str]:
-        paths = set()
-        # `_save` moves paths from the last list to the first, so this order cannot miss any.
-        for prefix, file in reversed(self._list_files.items()):
-            with suppress(FileNotFoundError, NotADirectoryError):
-                paths |= {prefix + path for path in os.fsdecode(file.read_bytes()).split("\0")}
-        return paths
+        try:
+            text = os.fsdecode(self._withheld_file.read_bytes())
+        except (FileNotFoundError, NotADirectoryError):
+            return set()
+        return {self._prefix + path for path in text.split("\0")}
 
     def _save(self, withheld: set[str]) -> None:
         if withheld != self._withheld:
-            file, *merged = self._list_files.values()
-            make_own_folder(file.parent)
+            make_own_folder(self._withheld_file.parent)
             text = "\0".join(path.removeprefix(self._prefix) for path in withheld)
-            write_durably(file, os.fsencode(text))
-            for other in filter(Path.exists, merged):
-                other.unlink()
+            write_durably(self._withheld_file, os.fsencode(text))
             self._withheld = withheld
 
     def _match(self, path: str, *, is_folder: bool) -> PathIssue | None:
@@ -178,7 +160,7 @@ class Ignores:
 
     def _rules_in(self, directory: str) -> _Rules:
         if directory not in self._rules:
-            levels, includes_git, problem = self._rules_in(parent_of(directory)) if directory else _Rules()
+            levels, includes_git, problem = self._rules_in(parent_of(directory))
             try:
                 lines = _read_lines(f"{self._parent}/{directory}/{IGNORE_FILE}")
                 includes_git |= _INCLUDE_LINE in map(str.strip, lines)

@@ -22,17 +22,15 @@ from peer.storage.store import Store
 from peer.sync.planning.planner import has_version
 from peer.sync.planning.situation import (
     Adopt,
-    ApplyDeletion,
     MergeVersions,
     Publish,
     Rebind,
     Record,
     Recreate,
-    RenameShare,
     Situation,
     Update,
 )
-from peer.sync.private_paths import require_safe_name, saved_scan_options
+from peer.sync.private_paths import saved_scan_options
 from peer.sync.publish.divergent import DivergentVersions, reject_withdrawn_files
 from peer.sync.publish.hashing import Hashing, build_manifest
 from peer.sync.scan.scanner import Scanner
@@ -69,7 +67,6 @@ class Binder:
             await asyncio.to_thread(folder_settings.carry_over, self._store.database, copy, renamed, folder)
             # The trackers reject requests under the old name, so start them again.
             live.failures.pop(Update, None)
-            live.failures.pop(RenameShare, None)
             live.unavailable.clear()
             while live.searches:
                 live.searches.popitem()[1].cancel()
@@ -85,8 +82,6 @@ class Binder:
         elif head is not None:
             copy.bound_to = head
         copy.name, copy.era, copy.is_removed = step.name, step.era, step.is_removed
-        live.failures.pop(ApplyDeletion, None)
-        copy.is_renamed_locally &= copy.top != copy.name
         self._copies.reindex(live)
         if live.is_saved:
             await self._copies.save(live)
@@ -95,11 +90,7 @@ class Binder:
         """Recognize files that are a version of the share, so that their update causes no conflicts."""
         copy, folder, views = live.copy, situation.folder, self._agent.views
         assert folder is not None
-        if not folder.name:
-            await asyncio.to_thread(require_safe_name, copy, folder)
-        # In a group folder, a member has chosen the name, and must not take over the files of another share with it.
-        is_taken = not folder.name and bool(self._copies.others_within(live))
-        if not is_taken and await asyncio.to_thread(copy.exists):
+        if await asyncio.to_thread(copy.exists):
             await self._scanner.scan(live)
             views.track(copy.group, copy.share_id)
             await views.wait_for_histories(copy.group, [copy.share_id])

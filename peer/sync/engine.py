@@ -22,6 +22,7 @@ from peer.supervision.watchdog import ALL_FOLDERS
 from peer.swarm.swarm import Swarms
 from peer.sync.binding import Binder
 from peer.sync.commands.answers import Answers
+from peer.sync.commands.deselection import Deselection
 from peer.sync.commands.folders import Folders
 from peer.sync.commands.gets import Gets
 from peer.sync.commands.shares import Shares
@@ -31,6 +32,7 @@ from peer.sync.publish.capture import Capturer
 from peer.sync.publish.changes import ChangePublisher
 from peer.sync.publish.divergent import DivergentVersions
 from peer.sync.publish.hashing import Hashing
+from peer.sync.publish.loss_guard import LossGuard
 from peer.sync.publish.replace_guard import ReplaceGuard
 from peer.sync.publish.sender import VersionSender
 from peer.sync.publish.share import SharePublisher
@@ -40,7 +42,6 @@ from peer.sync.receive.fetch import FileFetcher
 from peer.sync.receive.hook import HookRunner
 from peer.sync.receive.manifest_search import ManifestSearch
 from peer.sync.receive.merge import Merger
-from peer.sync.receive.moved_files import MovedFiles
 from peer.sync.receive.place import Placer
 from peer.sync.receive.update import Receiver
 from peer.sync.reconciler import Reconciler, StepFunctions
@@ -51,7 +52,6 @@ from peer.sync.status.folders import FolderReports
 from peer.sync.status.reporter import Reporter
 from peer.sync.status.rollout import Rollout
 from peer.sync.status.transfers import TransferReports
-from peer.sync.top_level.deletion import Deletions
 from peer.sync.top_level.discovery import TopLevel
 from peer.sync.top_level.renames import Renames
 from peer.tracker.agent import TrackerAgent
@@ -87,9 +87,9 @@ class SyncEngine:
         self.scanner = scanner = Scanner(store, offers, copies, scan_threads, tasks, agent.timings)
         hooks = Hooks(store.home)
 
-        renames = Renames(agent, store, trash, copies, scanner)
-        self._top_level = top_level = TopLevel(agent, store, copies, scanner, renames, tasks)
-        self.deletions = deletions = Deletions(agent, store, trash, offers, copies, scanner)
+        renames = Renames(store, trash, copies, scanner)
+        self._top_level = top_level = TopLevel(agent, copies, scanner)
+        self.deselection = Deselection(store, trash, scanner)
 
         receiver = Receiver(
             store,
@@ -97,7 +97,6 @@ class SyncEngine:
             copies,
             scanner,
             Merger(store, trash, copies),
-            MovedFiles(agent, store, trash, copies),
             FileFetcher(store, offers, copies),
             Checker(space, hooks),
             Placer(agent, store, trash, space, offers, copies, scanner, file_threads),
@@ -107,7 +106,15 @@ class SyncEngine:
         hashing = Hashing(store, capturer, file_threads)
         sender = VersionSender(agent, store, offers, copies, scanner)
         publisher = ChangePublisher(
-            store, downloads, copies, scanner, top_level, deletions, capturer, hashing, sender, agent.timings
+            store,
+            downloads,
+            copies,
+            scanner,
+            LossGuard(store, copies, scanner),
+            capturer,
+            hashing,
+            sender,
+            agent.timings,
         )
         divergent = DivergentVersions(store, offers, downloads, copies, sender)
         guard = ReplaceGuard(agent, store, offers, fetcher, copies)
@@ -133,9 +140,6 @@ class SyncEngine:
             s.Rebind: binder.rebind,
             s.Move: renames.move,
             s.SetAside: renames.set_aside,
-            s.RenameShare: renames.rename_share,
-            s.DeleteShare: deletions.delete_share,
-            s.ApplyDeletion: deletions.apply_deletion,
         }
         manifests = ManifestSearch(agent, downloads, copies, tasks)
         self.reconciler = Reconciler(agent, store.home, offers, copies, manifests, steps, tasks)
@@ -148,7 +152,7 @@ class SyncEngine:
 
         reporter = Reporter(agent.client, store.database, agent.peer_id, agent.records_owner, agent.timings)
         self.transfers = TransferReports(agent, offers, swarms, downloads, copies, self.reconciler)
-        self.reports = FolderReports(agent, copies, hooks, top_level, self.reconciler, reporter, scan_threads)
+        self.reports = FolderReports(agent, copies, hooks, self.reconciler, reporter, scan_threads)
         self.rollout = Rollout(agent, copies, hooks, top_level, self.reports, reporter, tasks)
         self.reconciler.on_planned = self.rollout.mark_dirty
         agent.announcer.on_forgotten = reporter.repeat

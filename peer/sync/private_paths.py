@@ -30,7 +30,7 @@ from peer.paths import (
     path_in_share,
     with_ancestors,
 )
-from peer.patterns import DEFAULT_IGNORES, SECRETS, TOP_LEVEL_IGNORES, Patterns
+from peer.patterns import DEFAULT_IGNORES, SECRETS, Patterns
 from peer.storage.ignores import Ignores
 from peer.storage.plan import PathStep, Plan, Selector
 from peer.storage.scanner import ScanOptions
@@ -46,7 +46,6 @@ _IN_THE_WAY: Final = PathIssue(
     "name-clash", "a secret, ignored or excluded local entry is in its way; move that out of the folder"
 )
 _IGNORED_HERE: Final = PathIssue("ignored", "the group's version would replace an ignored local entry")
-_TOP_LEVEL_IGNORES: Final = Patterns([fold_case(pattern) for pattern in TOP_LEVEL_IGNORES])
 # Stands for a name that no pattern mentions. No file can have it.
 _UNRELATED_NAME: Final = "\0"
 
@@ -139,27 +138,6 @@ class PrivatePaths:
                     blocked[step.path] = _IN_THE_WAY
         return blocked
 
-    def is_exposed_by_name(self, name: str) -> bool:
-        """Whether this name for the working copy would make an excluded file publishable, or a link capture writes."""
-        if not self._folder.selection.has_patterns:
-            return False
-        copy = self._copy
-
-        def is_exposed(path: str) -> bool:
-            new_path = name + path.removeprefix(copy.top)
-            if (copy.folder / path).is_symlink():
-                target = str((copy.folder / path).readlink())
-                if self.may_capture(new_path, target) and not self.may_capture(path, target):
-                    return True
-            rules = self._matching_rules(path, is_folder=False)
-            return rules is not None and not rules.is_private(new_path, is_folder=False)
-
-        if not Path(copy.path).is_dir():
-            # `follow_rename` checks for secrets, because an unchanged file from the group may have a secret's name.
-            selector = Selector(self._folder.selection)
-            return copy.exists() and selector.selects(name) and not selector.selects(copy.top)
-        return any(is_exposed(path) for path, is_folder in self._walk(copy.top) if not is_folder)
-
     def may_capture(self, link: str, target: str) -> bool:
         """Whether a link could lead later writes to a private path into a publishable file.
 
@@ -174,7 +152,7 @@ class PrivatePaths:
         resolved = os.path.relpath(os.path.realpath(self._copy.folder / named), self._copy.folder)
         for patterns, path in ((stricter, link), (lenient, named), (lenient, resolved)):
             entry = fold_case(f"{path}/{_UNRELATED_NAME}")
-            if patterns.match(path_in_share(entry)) or (not self._folder.name and patterns.match(entry)):
+            if patterns.match(path_in_share(entry)):
                 return True
         if has_key_suffix(link):
             return True
@@ -245,7 +223,7 @@ class PrivatePaths:
     def _spelling_on_disk(self, path: str, list_names: Callable[[Path], set[str]]) -> str | None:
         """Return an existing path as its directories list it, or None if it is an unknown alias. Raises OSError.
 
-        The working copy's own name is left as it is; see `has_other_spelling`.
+        The working copy's own name is left as it is.
         """
         on_disk, *names = path.split("/")
         for name in names:
@@ -297,11 +275,6 @@ def _leading_directories(patterns: Iterable[str]) -> set[str]:
     return {f"{start}/{_UNRELATED_NAME}" for start in starts - {"/**"}}
 
 
-def has_other_spelling(path: Path) -> bool:
-    """Whether a path exists, but its directory lists it under another name. Raises OSError."""
-    return os.path.lexists(path) and path.name not in os.listdir(path.parent)  # noqa: PTH208 - only names are needed
-
-
 def _spellings(path: str) -> Iterator[str]:
     """Yield spellings of a path, of which a disk that ignores case or Unicode normalization accepts at least one."""
     if (swapped := os.fsdecode(os.fsencode(path).swapcase())) != path:
@@ -324,14 +297,12 @@ def scan_options(store: Store, own: FolderConfig, folder: FolderConfig | None) -
     exclude, allow_secrets, dereference = own.exclude, own.allow_secrets, own.dereference
     if folder is not None and not folder.name:
         exclude += _exclusions_in_share(folder)
-        allow_secrets += folder.allow_secrets
     received_links = store.index.received_links() if dereference else ()
     return ScanOptions(
         exclude=exclude,
         allow_secrets=allow_secrets,
         dereference=dereference,
         received_links=received_links,
-        in_group_folder=folder is not None and not folder.name,
     )
 
 
@@ -347,7 +318,7 @@ def _exclusions_in_share(folder: FolderConfig) -> tuple[str, ...]:
 
 def ignores_of(copy: WorkingCopy, folder: FolderConfig | None) -> Ignores:
     exclude = _exclusions_in_share(folder) if folder else ()
-    return Ignores(Path(copy.path), in_group_folder=folder is not None and not folder.name, exclude=exclude)
+    return Ignores(Path(copy.path), exclude=exclude)
 
 
 def private_paths_of(store: Store, copy: WorkingCopy, folder: FolderConfig) -> PrivatePaths:
@@ -358,28 +329,9 @@ def private_paths_of(store: Store, copy: WorkingCopy, folder: FolderConfig) -> P
 def require_safe_name(copy: WorkingCopy, folder: FolderConfig) -> None:
     """Reject a share's name, which a member chose, as the name of an entry in a synced group folder. Blocks."""
     errors.require_file_name(copy.name)
-    is_new_path = copy.base is None or copy.top != copy.name
-    is_respelled = copy.top != copy.name and fold_case(copy.top) == fold_case(copy.name)
-    # The user's patterns and saved exclusions for an entry with another spelling would not apply to the share.
-    if folder.publishes and is_new_path and not is_respelled and has_other_spelling(copy.folder / copy.name):
-        raise DeniedError(
-            f"{copy.name!r}: this disk cannot tell the name from that of one of your own entries, "
-            "and syncing the share would publish your files there. Rename one of them.",
-            code="unsafe-path",
-        )
     if Patterns(folder.allow_unsafe).match(copy.name, is_folder=True):
         return
     if first_unsafe_path(copy.name) is not None:
         raise DeniedError(
             f"{copy.name!r}: {errors.unsafe_path_message(exact_pattern(copy.name))}", code="unsafe-path"
-        )
-    # The user expects such a path to stay private, even if it appears later, unless they have shared or downloaded it.
-    is_ignored = any(
-        _TOP_LEVEL_IGNORES.match(fold_case(copy.name), is_folder=is_folder) for is_folder in (False, True)
-    )
-    if folder.publishes and is_new_path and is_ignored:
-        raise DeniedError(
-            f"{copy.name!r}: a two-way folder ignores this name, and syncing it would publish your files there. "
-            "Rename the share, or sync with --allow-unsafe.",
-            code="unsafe-path",
         )

@@ -115,7 +115,7 @@ class Reconciler:
         head, exclusion, is_elsewhere = live.head, "", False
         if folder is not None and not folder.name and head is not None:
             exclusion = _exclusion(folder, head)
-            is_elsewhere = self._is_elsewhere(live, folder, head)
+            is_elsewhere = self._is_elsewhere(live, head)
         now, busy_seconds = time.monotonic(), 0.0
         if head is not None and head.is_busy:
             if live.busy_head[0] != head.version_id:
@@ -135,7 +135,6 @@ class Reconciler:
             busy_seconds=busy_seconds,
             exclusion=exclusion,
             is_elsewhere=is_elsewhere,
-            is_deletion_settled=live.is_deletion_settled,
             has_tried_adoption=live.has_tried_adoption,
         )
 
@@ -149,12 +148,10 @@ class Reconciler:
                 return SYNCING
         return compute_sync_status(self.situation(live), live.step)
 
-    def _is_elsewhere(self, live: LiveCopy, folder: FolderConfig, head: t.FileView) -> bool:
-        """Return whether a group folder should skip a share because this device has it at another path.
+    def _is_elsewhere(self, live: LiveCopy, head: t.FileView) -> bool:
+        """Return whether a group folder should skip a share because the user published its head from another path.
 
-        A publishing folder defers to a folder that syncs that single share. A folder that only receives
-        defers to the path from which the user published the head. A working copy that has a base is never
-        skipped.
+        A working copy that has a base is never skipped.
         """
         if live.copy.base is not None:
             return False
@@ -162,10 +159,7 @@ class Reconciler:
             copy = other.copy
             if other is live or copy.group != live.copy.group:
                 continue
-            if folder.publishes:
-                if other.own_folder is not None:
-                    return True
-            elif copy.is_source and (copy.pending or not copy.is_removed):
+            if copy.is_source and (copy.pending or not copy.is_removed):
                 published = (version.manifest_id for version in (copy.base, copy.pending) if version)
                 if head.manifest_id in published:
                     return True

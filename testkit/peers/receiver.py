@@ -95,7 +95,7 @@ class Receiver:
         needed = [item.number for item in plan.new_files.values()]
         staging.want(shared.manifest, needed, _ignore)
         staging.reserve()
-        staging.reuse(_ignore, {}, {})
+        staging.reuse(_ignore, {})
         staging.delete_except(item.content for item in plan.new_files.values())
         return staging
 

@@ -169,4 +169,4 @@ def test_status_prints_labelled_rows(ana: Person, tmp_path: Path) -> None:
     assert rows.keys() - {"Network"} == {"User", "Daemon", "Trackers", "Redundancy", "Sync"}
     assert rows["User"] == "ana on laptop"
     assert rows["Trackers"].startswith("1 of 1 online; failover needs 3.")
-    assert rows["Sync"] == f"crew in {tmp_path / 'synced'} (two-way): up to date, 1 share present"
+    assert rows["Sync"] == f"crew in {tmp_path / 'synced'} (receive-only): up to date, 1 share present"

@@ -37,7 +37,7 @@ def _shared_name(ask: Questions) -> str:
 
 def _sync(ask: Questions) -> list[str]:
     target = ask.choose_own_group()
-    if not ask.confirm("Sync the whole group (no: one share)"):
+    if not ask.confirm("Download the whole group (no: sync one share)"):
         target += f"/{ask.choose_share(target)}"
     return ["sync", "add", target, ask.text("Which folder on this device")]
 

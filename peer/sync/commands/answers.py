@@ -46,13 +46,8 @@ class Answers:
                 await self._restore(live, paths)
             elif answer == "ignore":
                 settings = _with_paths(settings, "exclude", paths)
-            elif folder.name:
-                settings = _with_paths(settings, "allow_secrets", paths)
             else:
-                # A pattern of the group folder would allow the same path in every other share.
-                own = await asyncio.to_thread(folder_settings.for_copy, self._store.database, copy, folder)
-                own = _with_paths(own, "allow_secrets", paths)
-                await asyncio.to_thread(folder_settings.save_for_copy, self._store.database, copy, own)
+                settings = _with_paths(settings, "allow_secrets", paths)
         if settings != folder:
             await self._folders.change(folder, settings)
         await self._folders.scan(settings)
@@ -70,8 +65,7 @@ class Answers:
 
 def _with_paths(settings: FolderConfig, option: str, paths: list[str]) -> FolderConfig:
     """Add a pattern for each index path to an option. Raises `TrimaranError` if it would have too many."""
-    if settings.name:
-        paths = [path_in_share(path) or path for path in paths]
+    paths = [path_in_share(path) or path for path in paths]
     settings = folder_settings.with_options(settings, {option: tuple(map(exact_pattern, paths))})
     Patterns(DEFAULT_IGNORES + getattr(settings, option))
     return settings

@@ -120,13 +120,14 @@ class Folders:
                 raise errors.already_synced(path, other)
             return
         # A two-way folder would publish the files of the other one, perhaps to another group.
-        if has_two_way and (path.is_relative_to(other.path) or Path(other.path).is_relative_to(path)):
+        overlaps = path.is_relative_to(other.path) or Path(other.path).is_relative_to(path)
+        if has_two_way and overlaps and not (self._may_nest(folder, other) or self._may_nest(other, folder)):
             raise errors.already_synced(path, other)
         # The other folder would put unchecked files into a mirror with a check.
         if (folder.check or other.check) and may_overlap(folder.path, other.path):
             raise errors.already_synced(path, other)
         # A share must not be synced two-way at two paths of one device.
-        if folder.name and folder.mode == other.mode == "two-way" and other.group.name == folder.group.name:
+        if folder.mode == other.mode == "two-way" and other.group.name == folder.group.name:
             members = (live for live in self._copies.in_folder(other) if live.is_saved)
             if any(live.name == folder.name and not live.copy.is_removed for live in members):
                 raise ConflictError(
@@ -134,6 +135,15 @@ class Folders:
                     code="already-synced",
                     hint=f"Work there, or move that folder: {command_line('sync move', other.target, 'DIR')}",
                 )
+
+    def _may_nest(self, inner: FolderConfig, outer: FolderConfig) -> bool:
+        """Whether a two-way folder may take over an entry of a group folder, as it does at the default paths."""
+        if outer.name or outer.mode != "receive-only" or outer.group != inner.group:
+            return False
+        has_other_share = any(
+            live.own_folder is None and live.name != inner.name for live in self._copies.at(inner.path)
+        )
+        return Path(inner.path).parent == Path(outer.path) and not has_other_share
 
     def _would_mix_shares(self, folder: FolderConfig, previous: FolderConfig) -> bool:
         """Whether a two-way folder would publish the files of another share that is synced at its path."""
@@ -229,7 +239,7 @@ class Folders:
         copies = self._copies
         for live in self._occupants(folder):
             copy = live.copy
-            if copy.group != folder.group:
+            if copy.group != folder.group or live.is_nested_in(folder):
                 continue
             is_wanted = not folder.name or live.name == folder.name
             # A folder keeps its renamed share. If it only receives, the owner decides which share may follow.
@@ -238,7 +248,7 @@ class Folders:
             # A record is obsolete in three cases: its share was deleted and this folder would publish it
             # anew, it is a download of another share, or none of its files is left and this folder can
             # download them again.
-            is_obsolete = copy.is_removed and folder.publishes and bool(folder.name)
+            is_obsolete = copy.is_removed and folder.publishes
             is_obsolete |= not is_wanted and not copy.is_source
             if not is_obsolete and is_wanted and folder.receives and copy.base is not None:
                 is_obsolete = not await asyncio.to_thread(self._has_any_path, copy)

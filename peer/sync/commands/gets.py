@@ -225,7 +225,7 @@ class Gets:
         """Return the working copy of a share at a path.
 
         One that has the share's former name is renamed first, unless the new name is unsafe. Raises
-        `TrimaranError` if the rename could publish a private entry.
+        `TrimaranError` if the rename could damage a database.
         """
         copies = self._copies
         copies.reject_replica(target)

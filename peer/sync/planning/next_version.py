@@ -42,7 +42,6 @@ from peer.sync.planning.moves import Moves, destination_of
 
 # The entries of a version by path, including every directory, as `target_entries` returns them.
 Tree: TypeAlias = Mapping[str, TargetEntry]
-# New index rows by path. None deletes a row.
 
 MASS_DELETION_FILES_MIN: Final = 10  # Deleting fewer files is ordinary work, whatever their size.
 
@@ -97,11 +96,6 @@ class Delays(NamedTuple):
     unavailable_content: Collection[bytes]  # No online device is sending these files.
     overdue_paths: Collection[str]  # These writes have waited for `Timings.conflict_seconds`.
 
-    def should_skip_download(self, change: Row | None, parent: Manifest) -> bool:
-        """Whether a single file has new content that should no longer wait for a conflicting version."""
-        is_written = change is not None and change.is_file and change.content != parent.files[0].file_hash
-        return is_written and bool(self.unavailable_content or self.overdue_paths)
-
 
 def displace_files(
     base: dict[str, TargetEntry],
@@ -115,7 +109,6 @@ def displace_files(
 
     The group's file normally keeps the name when it arrives. If it is unavailable or takes too long, it becomes the
     conflict copy instead. A local file that was never synced may be stale, so it waits however slow the transfer is.
-    A share that is a single file has no room for a conflict copy, and skips the conflicting version instead.
 
     `base` and `rows` are changed in place, so that `apply_changes` takes the write for a new file. `label_of` returns
     the conflict label for a stamp. Return the paths of the conflict copies.
@@ -129,7 +122,7 @@ def displace_files(
     copies = set()
     for path in sorted(with_ancestors(written)):
         file = base.get(path)
-        if not (file and file.is_file and parent_of(path)) or has_same_content(rows.get(path), file):
+        if not (file and file.is_file) or has_same_content(rows.get(path), file):
             continue
         if file.content in delays.unavailable_content or (path in rows and path in delays.overdue_paths):
             copy = _free_conflict_path(path, label_of(origin_stamp(file)), base, parent)

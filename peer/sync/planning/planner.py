@@ -31,12 +31,11 @@ from typing import Final, TypeAlias
 from cluster.api import types as t
 from peer.home.records import FolderConfig, GetRequest, PathIssue, PendingPublish, ShareRequest, WorkingCopy
 from peer.paths import covering_path, path_in_share
-from peer.storage.plan import ROOT_IN_THE_WAY, Policy
+from peer.storage.plan import Policy
+from peer.sync.planning.modes import why_mode_is_unsupported
 from peer.sync.planning.situation import (
     Adopt,
-    ApplyDeletion,
     Confirm,
-    DeleteShare,
     Discard,
     Get,
     MergeVersions,
@@ -46,7 +45,6 @@ from peer.sync.planning.situation import (
     Rebind,
     Record,
     Recreate,
-    RenameShare,
     Resend,
     RunHook,
     SetAside,
@@ -73,7 +71,9 @@ SYNCING: Final = Status(SyncState.SYNCING)
 STARTING: Final = Status(SyncState.WAITING, "starting", "waiting for the trackers")
 PAUSED: Final = Status(SyncState.BLOCKED, "paused", "the download is paused")
 FOLDER_PAUSED: Final = Status(SyncState.PAUSED, "folder-paused")
-DELETION_UNSETTLED: Final = Status(SyncState.WAITING, "unpublished", "its deletion is not published yet")
+SYNCED_ELSEWHERE: Final = Status(
+    SyncState.SKIPPED, "synced-elsewhere", "this device has it in another folder"
+)
 REMOVED: Final = Status(SyncState.SKIPPED, "removed", "the share was deleted from the group")
 
 
@@ -427,6 +427,9 @@ def _why_not_followed(situation: Situation, successor: t.FileView) -> Status | N
 def _sync(situation: Situation, folder: FolderConfig) -> Candidates:
     """Yield the candidates for a working copy in a synced folder."""
     copy, disk, head = situation.copy, situation.disk, situation.head
+    if unsupported := why_mode_is_unsupported(folder, is_file=head is not None and head.kind == "file"):
+        yield Status(SyncState.BLOCKED, "not-a-folder", " ".join(unsupported))
+        return
     if disk.presence is Presence.AWAY:
         yield Status(
             SyncState.BLOCKED,
@@ -440,27 +443,11 @@ def _sync(situation: Situation, folder: FolderConfig) -> Candidates:
     if head is None:
         yield from _without_share(situation, folder)
         return
-    if copy.deletion and copy.deletion.spreads and folder.mode == "two-way" and head.editors == "all":
-        if situation.is_deletion_settled and all(copy.mass_deletion.values()):
-            yield DeleteShare(head.version_id)
-        else:
-            yield _issue_status(disk.issues) or DELETION_UNSETTLED
-        return
-    # In a group folder, the name on disk must equal the share's name. The side that was not renamed follows.
     if not folder.name and copy.top != head.name:
-        if not copy.is_renamed_locally:
-            yield from _follow_rename(situation, head)
-            return
-        if disk.presence is Presence.PRESENT:
-            rival = situation.view.by_name(copy.top)
-            yield SetAside(rival.file_id) if rival and folder.receives else RenameShare(copy.top)
+        yield from _follow_rename(situation, head)
+        return
     if (skipped := _why_skipped(situation, folder, head)) is not None:
         yield skipped
-        return
-    # The share is a file, but its path is a directory. One with nothing to publish may be private, and is left alone.
-    is_in_the_way = folder.publishes and not folder.name and copy.issues.get(copy.top) == ROOT_IN_THE_WAY
-    if is_in_the_way and any(map(path_in_share, disk.changes)):
-        yield SetAside(head.file_id)
         return
     yield from _converge(situation, folder, head)
 
@@ -469,7 +456,7 @@ def _converge(situation: Situation, folder: FolderConfig, head: t.FileView) -> C
     """Yield the candidates for a working copy whose share is listed and wanted."""
     copy, base = situation.copy, situation.copy.base
     # Files that already exist may be an earlier version, which would make a better merge base than none.
-    if base is None and (folder.name or folder.publishes) and not situation.has_tried_adoption:
+    if base is None and folder.name and not situation.has_tried_adoption:
         yield Adopt(head.version_id)
         return
     if base is not None and not copy.is_pinned and not has_version(copy, head):
@@ -508,13 +495,9 @@ def _without_share(situation: Situation, folder: FolderConfig) -> Candidates:
     """Yield the candidates for a working copy whose share is new, deleted, or lost in a restore."""
     copy, disk = situation.copy, situation.disk
     other = None if folder.name else situation.view.by_name(copy.top)
-    if copy.is_removed and folder.mode == "two-way" and not folder.name and not copy.is_pinned:
-        yield Discard() if copy.staging else ApplyDeletion(disk.serial)
     if not copy.share_id:
         if folder.publishes and disk.changes:
             yield Publish(0, disk.serial)
-        if copy.top in disk.ignored:
-            yield Status(SyncState.SKIPPED, "excluded", "it is ignored")
         yield _issue_status(disk.issues) or Status(
             SyncState.WAITING, "no-share", "the group has no such share yet"
         )
@@ -522,7 +505,7 @@ def _without_share(situation: Situation, folder: FolderConfig) -> Candidates:
         successor = situation.view.by_name(copy.name)
         rejection = _why_not_followed(situation, successor) if successor is not None else None
         yield rejection or Recreate()
-    elif other is not None and (folder.publishes or not _is_rollback(situation, other)):
+    elif other is not None and not _is_rollback(situation, other):
         yield SetAside(other.file_id)
     elif not copy.is_removed:
         yield Status(SyncState.BLOCKED, "ahead", "the trackers have lost this share, which is kept here")
@@ -554,7 +537,7 @@ def _why_skipped(situation: Situation, folder: FolderConfig, head: t.FileView) -
     if has_version(copy, head):
         return None
     if situation.is_elsewhere:
-        return Status(SyncState.SKIPPED, "synced-elsewhere", "this device has it in another folder")
+        return SYNCED_ELSEWHERE
     if 0 < folder.max_size_bytes < head.size_bytes:
         has_edits = folder.publishes and copy.base is not None and bool(situation.disk.changes)
         return Status(
@@ -578,8 +561,6 @@ def _exchange(situation: Situation, folder: FolderConfig, target: t.FileView, he
     may_publish = folder.publishes and has_version(copy, target) and (folder.receives or copy.is_whole)
     if may_publish and (disk.changes or (target.is_busy and not disk.busy)):
         yield Publish(head_id, disk.serial)
-    elif _may_skip_download(situation, folder):
-        yield Publish(head_id, disk.serial, skips_download=True)
 
     is_current = has_version(copy, target) and copy.is_complete
     if copy.selection.has_patterns and copy.selection != folder.selection:
@@ -609,16 +590,6 @@ def _exchange(situation: Situation, folder: FolderConfig, target: t.FileView, he
     if hook is not None:
         yield hook
     yield _idle_status(situation)
-
-
-def _may_skip_download(situation: Situation, folder: FolderConfig) -> bool:
-    """Whether the edit of a single file may be published on its base, and so diverge from the newer versions."""
-    copy, base, head = situation.copy, situation.copy.base, situation.head
-    if folder.mode != "two-way" or not situation.disk.changes or base is None or head is None:
-        return False
-    # The author of the skipped version makes the conflict copy later, which takes a synced folder.
-    can_be_merged = base.kind == head.kind == "file" and head.is_automatic
-    return can_be_merged and copy.is_whole and not copy.is_pinned and situation.is_listed(base)
 
 
 def _due_hook(situation: Situation, folder: FolderConfig) -> RunHook | None:

@@ -41,7 +41,6 @@ class DiskState(Struct, frozen=True, kw_only=True):
     # Changed paths that have not settled yet. Only publishing modes wait for them.
     busy: Collection[str] = ()
     issues: Mapping[str, PathIssue] = {}  # Paths that cannot be published.
-    ignored: Collection[str] = ()  # Paths that are left out on purpose.
     # Increases whenever the settled changes or the presence differ from the previous scan. Steps include it,
     # so that a step that failed is retried as soon as the files change.
     serial: int = 0
@@ -79,7 +78,6 @@ class Publish(Step):
 
     parent_id: int
     serial: int
-    skips_download: bool = False  # The share is a single file, and a newer version of it has yet to arrive.
 
 
 class Resend(Step):
@@ -131,30 +129,9 @@ class Move(Step):
 
 
 class SetAside(Step):
-    """Move the working copy out of the way of the share that has its name now.
-
-    That is its own share if the share is a file, and the working copy has become a directory.
-    """
+    """Move the working copy out of the way of the share that has its name now."""
 
     share_id: int
-
-
-class RenameShare(Step):
-    """Rename the share, because the user renamed its working copy."""
-
-    name: str
-
-
-class DeleteShare(Step):
-    """Delete the share, whose head is this version, because the user deleted its working copy."""
-
-    version_id: int
-
-
-class ApplyDeletion(Step):
-    """Delete the working copy, if a two-way folder has deleted its share."""
-
-    serial: int
 
 
 class RunHook(Step):
@@ -198,7 +175,6 @@ class Situation(Struct, frozen=True, kw_only=True):
     # How long this device has known the head, if the head was published while files were still being written.
     # Otherwise it is 0.
     busy_seconds: float = 0.0
-    is_deletion_settled: bool = False  # The working copy was deleted, and not renamed or moved.
     has_tried_adoption: bool = False  # `Adopt` has run, and found no matching version.
 
     @property

@@ -23,11 +23,10 @@ from peer.sync.planning.divergence import author_label
 from peer.sync.planning.situation import Publish, Situation
 from peer.sync.publish.capture import Capturer
 from peer.sync.publish.hashing import Hashing, build_manifest, shareable
+from peer.sync.publish.loss_guard import LossGuard
 from peer.sync.publish.sender import VersionSender
 from peer.sync.scan.scanner import Scanner
 from peer.sync.state.copies import LiveCopy, WorkingCopies
-from peer.sync.top_level.deletion import Deletions
-from peer.sync.top_level.discovery import TopLevel
 from peer.tracker.group_view import position_of
 from state_machine.schema.lineage import Lineage, next_lineage
 
@@ -40,8 +39,7 @@ class ChangePublisher:
     _downloads: Downloads
     _copies: WorkingCopies
     _scanner: Scanner
-    _top_level: TopLevel
-    _deletions: Deletions
+    _loss_guard: LossGuard
     _capturer: Capturer
     _hashing: Hashing
     _sender: VersionSender
@@ -58,13 +56,10 @@ class ChangePublisher:
         """
         copy, folder, head = live.copy, situation.folder, situation.head
         assert folder is not None
-        if head is None and not folder.name and self._copies.others_within(live):
-            await self._copies.forget(live)  # The user has shared the same path by hand.
-            return
         await self._copies.recover_rows(live)
         await self._scanner.scan(live, ())  # The files may have changed again since the last scan.
         if not live.local.deleted_paths.isdisjoint(live.local.disk.changes):
-            await self._top_level.hold_mass_deletion(folder, live)
+            await self._loss_guard.hold_mass_deletion(folder, live)
         if folder.link and not all(copy.mass_deletion.values()):
             return  # After a link has changed, the remaining changes would mix two builds.
         changes = await self._hashing.hash_changes(live)
@@ -78,22 +73,9 @@ class ChangePublisher:
             unavailable_content=live.unavailable_content,
             overdue_paths=live.local.left_out_before(time.monotonic() - self._timings.conflict_seconds),
         )
-        if step.skips_download and parent and not delays.should_skip_download(changes.get(copy.top), parent):
-            live.local.note_left_out(changes, time.monotonic())
-            return
         manifest, updates, carried = await asyncio.to_thread(
             self._build, situation, delays, parent, changes, busy, lineage
         )
-        # Only its owner may change the kind of a share. Any member may delete it, and the new entry then becomes another.
-        if (
-            manifest
-            and head
-            and manifest.kind != head.kind
-            and head.owner != situation.user
-            and self._copies.is_plain_entry(live)
-            and await self._deletions.try_remove(live, situation, head)
-        ):
-            return
         if manifest is None:
             # The content is unchanged, but the rows may have new signatures.
             if updates:

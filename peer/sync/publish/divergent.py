@@ -8,24 +8,20 @@ from __future__ import annotations
 import asyncio
 from dataclasses import dataclass
 
-from cluster.api import types as t
 from peer.download.downloads import Downloads
 from peer.home.records import PendingPublish, WorkingCopy
-from peer.manifest import Manifest
 from peer.paths import covering_path
 from peer.sharing.offers import Offers
 from peer.storage.index import ContentScope, Index
 from peer.storage.plan import Selector
 from peer.storage.store import Store
 from peer.sync import errors
-from peer.sync.planning.divergence import Side, author_label, merge_folders, surviving_entries
-from peer.sync.planning.planner import has_version
+from peer.sync.planning.divergence import Side, author_label, merge_folders
 from peer.sync.planning.situation import MergeVersions, Situation
 from peer.sync.publish.hashing import shareable
 from peer.sync.publish.sender import VersionSender
 from peer.sync.state.copies import LiveCopy, WorkingCopies
 from state_machine.schema.lineage import next_lineage
-from trimaran.errors import UnfinishedError
 
 
 @dataclass(eq=False)
@@ -60,20 +56,12 @@ class DivergentVersions:
             listed = (file.file_hash for file in theirs.manifest.files)
             relisted = await asyncio.to_thread(lambda: unlisted.keys() & listed)
             await self._offers.relist(copy.group, versions[1], relisted)
-        has_conflict = False
-        if "folder" in (ours.manifest.kind, theirs.manifest.kind):
+        manifest = ours.manifest
+        if step.theirs != step.ours:
             ours, theirs = ours.as_folder(copy.name), theirs.as_folder(copy.name)
             manifest = await asyncio.to_thread(
                 shareable, copy, lambda: merge_folders(ours, theirs, lineage.stamp)
             )
-        else:
-            # The manifest of a single file has no room for a conflict copy, so this device makes one of its own file.
-            (_, winner), *losers = surviving_entries("", ours, theirs)
-            has_conflict = bool(losers)
-            if has_conflict and not await self._can_make_conflict_copy(situation, *versions, theirs.manifest):
-                message = f"the conflicting version {versions[1].version} has not arrived yet"
-                raise UnfinishedError(message, code="missing-pieces")
-            manifest = theirs.manifest if has_conflict else winner.manifest
         pending = PendingPublish(
             parent_id=step.parent_id,
             manifest_id=manifest.id,
@@ -81,23 +69,9 @@ class DivergentVersions:
             withdrawn_revision=head.withdrawn_revision if head else None,
             is_automatic=True,
             is_merge=True,
-            has_conflict=has_conflict,
         )
         if version := await self._sender.try_send_version(live, manifest, pending):
-            await self._sender.record_merge(live, version, manifest, pending)
-
-    async def _can_make_conflict_copy(
-        self, situation: Situation, ours: t.FileView, theirs: t.FileView, their_manifest: Manifest
-    ) -> bool:
-        """Whether this device can turn its single file into a conflict copy, and leave the name to `theirs`."""
-        copy, head = situation.copy, situation.head
-        if not (copy.is_whole and has_version(copy, ours)):
-            return False
-        if head is None or not head.includes(ours) or not theirs.is_automatic:
-            return True
-        # The head has skipped `theirs`. Going back to it without its content would make every device wait again.
-        _, has_content = await asyncio.to_thread(self._store.available_pieces, copy.group, their_manifest)
-        return has_content
+            await self._sender.record_merge(live, version, manifest)
 
 
 def reject_withdrawn_files(index: Index, copy: WorkingCopy) -> None:

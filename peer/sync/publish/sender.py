@@ -145,18 +145,14 @@ class VersionSender:
 
         await finish_even_if_cancelled(record())
 
-    async def record_merge(
-        self, live: LiveCopy, version: t.FileView, manifest: Manifest, pending: PendingPublish
-    ) -> None:
+    async def record_merge(self, live: LiveCopy, version: t.FileView, manifest: Manifest) -> None:
         """Make a merge that was published here the base. The rows lag behind it until the next update."""
         copy = live.copy
         # A lost base may have files of a version that was pruned meanwhile. Only an update serves them again.
         has_unlisted_files = bool(await asyncio.to_thread(self._store.index.withdrawn_locations, copy))
         if copy.base is None or copy.base.manifest_id != manifest.id or has_unlisted_files:
             copy.is_complete = False
-        # Without its row, the file is a local change, which the update keeps as a conflict copy.
-        updates: RowChanges = {copy.top: None} if pending.has_conflict else {}
-        await self.record_version(live, version, manifest, updates, is_whole=False)
+        await self.record_version(live, version, manifest, {}, is_whole=False)
 
     async def resend(self, live: LiveCopy, situation: Situation, step: Resend) -> None:
         """Send the pending version again. If the trackers accept it, the planner confirms it next."""
@@ -212,7 +208,7 @@ class VersionSender:
 
         await self._copies.recover_rows(live)  # An update may have failed while the version was pending.
         if pending.is_merge:
-            await self.record_merge(live, step.version, manifest, pending)
+            await self.record_merge(live, step.version, manifest)
             return
 
         def rebased_rows() -> RowChanges:

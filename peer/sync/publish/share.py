@@ -83,19 +83,18 @@ class SharePublisher:
         Also returns the settings to save, and the part of the result that is known before the files are hashed.
         `ScanOptions` explains `defers_key_search`.
         """
-        copy, folder, in_group_folder = live.copy, live.synced_folder, live.group_folder is not None
-        group_folder = folder if folder and in_group_folder and folder.publishes else None
+        copy, folder = live.copy, live.synced_folder
         given = {option: getattr(request, option) for option in folder_settings.SHARE_OPTIONS}
 
         def run(_: OnRead) -> tuple[Scan, FolderConfig, ShareResult]:
             saved = folder_settings.for_copy(self._store.database, copy, folder)
             settings = folder_settings.with_options(saved, given, request.reset)
             repeated = folder_settings.with_options(saved, given, folder_settings.SHARE_SETTINGS).flags()
-            options = scan_options(self._store, settings, group_folder)
-            options = replace(options, in_group_folder=in_group_folder, defers_key_search=defers_key_search)
+            options = scan_options(self._store, settings, None)
+            options = replace(options, defers_key_search=defers_key_search)
             found = scan(Path(copy.path), options)
             raise_for_issues(found)
-            selection = group_folder.selection if group_folder else Selection(settings.include)
+            selection = Selection(settings.include)
             if selection.has_patterns and found.kind == "folder":
                 selector = Selector(selection)
                 found.files = {path: seen for path, seen in found.files.items() if selector.selects(path)}

@@ -31,7 +31,6 @@ from peer.sync.receive.check import FINAL_CODES, Checker
 from peer.sync.receive.fetch import FileFetcher, files_to_leave_out
 from peer.sync.receive.job import OutdatedPlanError, UpdateJob, Work
 from peer.sync.receive.merge import Merger
-from peer.sync.receive.moved_files import MovedFiles
 from peer.sync.receive.place import Placer
 from peer.sync.scan.scanner import Scanner
 from peer.sync.state import metadata
@@ -49,7 +48,6 @@ class Receiver:
     _copies: WorkingCopies
     _scanner: Scanner
     _merger: Merger
-    _moved_files: MovedFiles
     _file_fetcher: FileFetcher
     _checker: Checker
     _placer: Placer
@@ -60,6 +58,7 @@ class Receiver:
         if not folder.name:
             await asyncio.to_thread(require_safe_name, copy, folder)
             # An automatic download must be alone at its path. Otherwise one share could change another.
+            self._copies.reject_two_way_folder(copy.path)
             if not live.is_saved and await self._copies.vacate(self._copies.others_within(live)):
                 raise errors.target_exists(copy, [])
         try:
@@ -199,10 +198,8 @@ class Receiver:
                     job.outdated_plans += 1
 
     async def _execute(self, job: UpdateJob, download: Download, work: Work) -> None:
-        if job.is_two_way:
-            if work.rows and job.version.kind == "folder":
-                job.advance_base(work)  # From here on, local changes to other paths can be published.
-            await self._moved_files.reuse(job, download, work)
+        if job.is_two_way and work.rows:
+            job.advance_base(work)  # From here on, local changes to other paths can be published.
         # Freeing space must not evict the content that is wanted, of which this device may have the last copy.
         download.pin(item.content for item in work.plan.new_files.values())
         await self._placer.claim_quota(job, work.plan)

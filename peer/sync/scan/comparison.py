@@ -16,15 +16,13 @@ from msgspec.structs import replace
 from peer.chunks import HASH_BYTES
 from peer.home.records import FolderConfig, PathIssue, WorkingCopy
 from peer.paths import conflict_original_path, covering_path, is_utf8, parent_of, with_ancestors
-from peer.patterns import Patterns
 from peer.storage import sqlite_files
 from peer.storage.atomic import Tree, stores_executable_bit
 from peer.storage.hasher import ctime_to_record
-from peer.storage.ignores import IGNORED, is_rule_file
+from peer.storage.ignores import is_rule_file
 from peer.storage.index import ContentScope, FileStatus, Index, Row, Signature
 from peer.storage.plan import FOLDER_ROW, Selector
-from peer.storage.scanner import UNCHANGED_FILE, Scan, ScannedFile, ScanOptions, scan
-from peer.storage.secret_files import ENCRYPTED_SUFFIX, has_key_suffix, secret_reason
+from peer.storage.scanner import UNCHANGED_FILE, Scan, ScannedFile, scan
 from peer.storage.store import NO_RESOURCES, Store, open_in_copy
 from peer.storage.threads import OnRead
 from peer.storage.untracked import untracked
@@ -78,10 +76,6 @@ class Comparison:
             found.presence = Presence.AWAY
         elif not copy.exists():
             found.presence = Presence.DELETED if rows or index.has_rows(copy) else Presence.PRESENT
-            if ignores_of(copy, folder).covers(copy.top, is_folder=rows.get(copy.top) == FOLDER_ROW):
-                found.ignored[copy.top] = IGNORED
-            if copy.deletion and copy.deletion.spreads:
-                found.changes = dict.fromkeys(rows)
         elif folder is not None:
             if folder.publishes:
                 self._find_publishable(folder, rows, found)
@@ -177,11 +171,11 @@ class Comparison:
         if str(scanned.path) != copy.path:
             found.issues[copy.top] = PathIssue("not-shareable", f"it has become a link to {scanned.path}")
             return
-        # In a group folder, a member may have chosen the name of a share that is a single file.
-        needs_check = copy.top not in known or has_key_suffix(copy.top)
-        needs_check &= not (copy.top in shared and copy.top.endswith(ENCRYPTED_SUFFIX))
-        if copy.top in scanned.files and not folder.name and needs_check:
-            _check_single_file(scanned, options)
+        if scanned.kind == "file" and folder.receives:
+            found.issues[copy.top] = PathIssue(
+                "not-shareable", "it is a file, but two-way sync needs a folder"
+            )
+            return
         _ignore_unstored_modes(scanned, rows)
         skipped = {*scanned.ignored, *scanned.issues}
         # A directory that the group has deleted stays on disk if it contains a file such as .DS_Store. It
@@ -261,14 +255,6 @@ def is_behind_link(copy: WorkingCopy, path: str) -> bool:
 
 def _is_outermost_conflict_copy(path: str) -> bool:
     return bool(conflict_original_path(path)) and not conflict_original_path(parent_of(path))
-
-
-def _check_single_file(scanned: Scan, options: ScanOptions) -> None:
-    """Add an issue to the scan of a single file if the file looks secret."""
-    path = scanned.path
-    with suppress(FileNotFoundError, PermissionError):  # The file cannot be published then either.
-        if reason := secret_reason(path, path.stat(), Patterns(options.allow_secrets)):
-            scanned.issues[path.name] = PathIssue("secrets", reason)
 
 
 def _ignore_unstored_modes(scanned: Scan, rows: Mapping[str, Row]) -> None:

@@ -16,7 +16,7 @@ from functools import partial
 from typing import Final
 
 from cluster.api.tasks import AsyncCallback, finish_in_thread, wait_for_event
-from peer.home.records import FolderConfig, LocalDeletion, WorkingCopy
+from peer.home.records import FolderConfig, WorkingCopy
 from peer.paths import outermost_paths, parent_of
 from peer.settings import Timings
 from peer.sharing.offers import Offers
@@ -144,7 +144,7 @@ class Scanner:
                 if comparison.folder and check_marker(self._store.index, copy, comparison.folder):
                     comparison.only = None
                 found = comparison.run()
-                copy.is_mount_point |= os.path.ismount(copy.path)
+                local.is_mount_point |= os.path.ismount(copy.path)
                 return found
 
             # A scan that does not hash is short, and must not queue behind an author's long ones.
@@ -157,10 +157,8 @@ class Scanner:
             is_path_reused = found.presence is Presence.PRESENT and await self._is_path_reused(live)
             if not is_path_reused:
                 is_deleted = found.presence is Presence.DELETED
-                if found.presence is not Presence.AWAY and is_deleted != (copy.deletion is not None):
-                    spreads = self._copies.is_plain_entry(live) and copy.top not in found.ignored
-                    copy.deletion = LocalDeletion(time.time(), spreads) if is_deleted else None
-                    live.is_deletion_settled = False
+                if found.presence is not Presence.AWAY and is_deleted != (copy.deleted_at is not None):
+                    copy.deleted_at = time.time() if is_deleted else None
                     await self._copies.save_if_possible(live)
                 self._record(live, found, started_at if comparison.only is None else None)
             # This comes last, so that the status shows the changes even if the disk is full.
@@ -202,7 +200,7 @@ class Scanner:
         # A running step (`live.task`) may itself be recreating the path.
         if folder is None or folder.mode != "two-way" or live.task is not None:
             return False
-        if copy.deletion is None or time.time() - copy.deletion.found_at < folder.busy_timeout_seconds:
+        if copy.deleted_at is None or time.time() - copy.deleted_at < folder.busy_timeout_seconds:
             return False
 
         # A single entry that still matches its row shows that the same working copy is back.
@@ -227,7 +225,7 @@ class Scanner:
     def _is_watched(self, live: LiveCopy) -> bool:
         folder = live.synced_folder
         # A disk that is mounted in a group folder may be a network disk.
-        if folder is None or (live.copy.is_mount_point and not folder.name):
+        if folder is None or (live.local.is_mount_point and not folder.name):
             return False
         return self._copies.watched_since.get(folder, math.inf) <= live.local.scanned_at
 

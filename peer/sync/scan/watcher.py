@@ -25,7 +25,6 @@ from peer.paths import covering_path, is_internal_name, parent_of
 from peer.settings import Timings
 from peer.storage import sqlite_files
 from peer.storage.atomic import reports_all_changes
-from peer.storage.ignores import is_rule_file
 from peer.storage.plan import Selector
 from peer.supervision.stacks import idle
 from peer.supervision.supervisor import Supervisor
@@ -213,23 +212,16 @@ class Watcher:
                     relative = path.removeprefix(parent)
                     if not any(map(is_internal_name, relative.split("/"))):
                         by_top.setdefault(relative.partition("/")[0], set()).add(relative)
-            needs_top_level = False
             for top, changed in by_top.items():
                 if not top:
                     continue
                 members = [live for live in copies.at(parent + top) if live.synced_folder is not None]
-                # An entry without a working copy may be a new or renamed share. Any other may have been deleted.
-                needs_top_level |= not members or top in changed
                 for live in members:
                     if folder.publishes:
                         self._scanner.schedule(live, changed)
                     elif _may_need_repair(live.copy, folder, changed):
                         # A mirror is always scanned completely, so one scan should cover a burst of changes.
                         self._scanner.schedule(live, changed, self._timings.settle_seconds)
-            if any(map(is_rule_file, by_top)):
-                self._scan_in_background(self._scan_completely, folder)
-            elif needs_top_level:
-                self._scan_in_background(self._scan_top_level, folder)
 
     def _scan_in_background(self, scan: _FolderScan, folder: FolderConfig) -> None:
         """Run a scan in a task of its own, so that a slow or failing folder delays no other. Requests are merged."""
@@ -246,10 +238,6 @@ class Watcher:
         if key not in self._scans:
             self._tasks.supervise(f"the scan of {folder.path}", run, scope=folder.path)
         self._scans[key] = True
-
-    async def _scan_completely(self, folder: FolderConfig) -> None:
-        await self._scan_top_level(folder)
-        await self._scanner.scan_all(self._copies.in_folder(folder))
 
     async def _catch_up_soon(self, folder: FolderConfig) -> None:
         await asyncio.sleep(STARTUP_SECONDS)

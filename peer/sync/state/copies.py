@@ -73,7 +73,6 @@ class LiveCopy:
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     local: LocalState = field(default_factory=LocalState)  # The results of the latest scans.
     has_tried_adoption: bool = False  # Set when the `Adopt` step need not run again.
-    is_deletion_settled: bool = False  # `TopLevel` sets this once it has reviewed the deletion of the path.
     searches: dict[Position, asyncio.Task[None]] = field(default_factory=dict)  # For missing manifests.
     unavailable: dict[Position, Status] = field(default_factory=dict)  # Why some of them have not arrived.
     # The hashes of the files that the last download still lacked, if no peer was sending any of them when it ended.
@@ -133,6 +132,12 @@ class LiveCopy:
     def synced_folder(self) -> FolderConfig | None:
         """The folder as the user configured it. `WorkingCopies.effective_folder` has the mode that applies."""
         return self.own_folder or self.group_folder
+
+    def is_nested_in(self, folder: FolderConfig) -> bool:
+        """Whether this is an entry of a group folder that a two-way folder has taken over."""
+        own = self.own_folder
+        is_entry = not folder.name and str(self.copy.folder) == folder.path
+        return is_entry and own is not None and own.mode == "two-way"
 
     @property
     def has_unfinished_download(self) -> bool:
@@ -260,22 +265,6 @@ class WorkingCopies:
             return replace(folder, mode="receive-only")
         return folder
 
-    def is_plain_entry(self, live: LiveCopy) -> bool:
-        """Whether a working copy is an entry of a two-way group folder that the user can delete for everyone."""
-        copy, folder = live.copy, live.group_folder
-        if folder is None or folder.mode != "two-way":
-            return False
-        if copy.is_pinned or copy.is_removed or copy.is_mount_point or copy.metadata_place == "inside":
-            return False
-        if copy.base is None:
-            return not copy.share_id
-        if copy.base.editors != "all":
-            return False
-        selector = Selector(folder.selection)
-        if copy.base.kind == "folder":
-            return not selector.excludes(copy.top, is_folder=True)
-        return selector.selects(copy.top)
-
     def reject_replica(self, path: Path) -> None:
         """Raise `TrimaranError` if a path is in the directory of a replica."""
         if self.is_in_replica(path):
@@ -286,6 +275,15 @@ class WorkingCopies:
         """Raise `TrimaranError` if a path overlaps a mirror with a check, whose files must all have passed it."""
         for folder in self.folders.values():
             if folder.check and may_overlap(path, folder.path):
+                raise errors.already_synced(Path(path), folder)
+
+    def reject_two_way_folder(self, path: str) -> None:
+        """Raise `TrimaranError` if a group folder's entry would be at the path of a two-way folder.
+
+        Any member can choose a share's name, and the two-way folder would publish that share's files.
+        """
+        for folder in self.folders.values():
+            if folder.mode == "two-way" and may_overlap(path, folder.path):
                 raise errors.already_synced(Path(path), folder)
 
     def in_folder(self, folder: FolderConfig) -> list[LiveCopy]:

@@ -79,6 +79,7 @@ class LocalState:
     scanned_at: float = -math.inf  # The monotonic time at which the last full scan began.
     # Whether no partial scan has followed that scan, and it found neither changes nor issues.
     is_quiet: bool = False
+    is_mount_point: bool = False  # A scan has seen a disk mounted at the working copy's path.
     _timings: dict[str, _Timing] = field(default_factory=dict)
 
     @property
@@ -94,12 +95,6 @@ class LocalState:
     def deleted_paths(self) -> set[str]:
         """The deletions that wait to be published, whether or not they have settled."""
         return {path for path, change in self.observation.changes.items() if change is None}
-
-    @property
-    def may_be_deleting(self) -> bool:
-        """Whether a deletion has not settled yet, or the first scan is still to come."""
-        is_unscanned = self.disk.presence is Presence.UNKNOWN
-        return is_unscanned or any(self.observation.changes[path] is None for path in self.disk.busy)
 
     def record(
         self, found: Observation, now: float, settle_seconds: float, busy_timeout_seconds: float
@@ -140,7 +135,6 @@ class LocalState:
             added=found.added.keys(),
             busy=timings.keys() - ready,
             issues=found.issues,
-            ignored=found.ignored,
             serial=self.disk.serial + (not is_same),
         )
 

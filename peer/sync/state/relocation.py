@@ -58,7 +58,7 @@ def at_new_path(copy: WorkingCopy, folder: FolderConfig, path: str) -> WorkingCo
     return replace(
         copy,
         path=path + copy.path.removeprefix(folder.path),
-        deletion=None,
+        deleted_at=None,
         # The next update finds the skipped paths again, and the hook runs for the new path.
         outstanding=frozenset() if copy.is_complete and not copy.issues else None,
         issues={},

@@ -8,7 +8,6 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import Iterator
-from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import islice
 from pathlib import Path
@@ -20,17 +19,18 @@ from cluster.api import types as t
 from cluster.api.tasks import TaskSet
 from peer.home.records import FolderConfig, PathIssue
 from peer.home.state_db import StateDatabase
-from peer.paths import METADATA_FOLDER, base_name, conflict_original_path
+from peer.paths import METADATA_FOLDER, base_name, conflict_original_path, is_housekeeping, is_utf8
+from peer.storage.plan import Selector
 from peer.storage.threads import Author, FileThreads
 from peer.sync.exec_hooks.hooks import Hooks
-from peer.sync.planning.planner import FOLDER_PAUSED, STARTING, SYNCING, has_version
+from peer.sync.planning.modes import why_mode_is_unsupported
+from peer.sync.planning.planner import FOLDER_PAUSED, STARTING, SYNCED_ELSEWHERE, SYNCING, has_version
 from peer.sync.planning.situation import Presence, Status
 from peer.sync.reconciler import Reconciler
 from peer.sync.state.copies import LiveCopy, WorkingCopies
 from peer.sync.status.questions import QUESTIONS, open_questions
 from peer.sync.status.reporter import Reporter
 from peer.sync.status.transfers import known_state
-from peer.sync.top_level.discovery import TopLevel
 from peer.tracker.agent import TrackerAgent
 from trimaran.hints import command_line
 from trimaran.reports import OPTION_FLAGS, Conflict, SkippedShare, SyncFolder, SyncState
@@ -67,7 +67,6 @@ class FolderReports:
     _agent: TrackerAgent
     _copies: WorkingCopies
     _hooks: Hooks
-    _top_level: TopLevel
     _reconciler: Reconciler
     _reporter: Reporter
     _scan_threads: FileThreads
@@ -91,9 +90,13 @@ class FolderReports:
         if view.is_loaded and not folder.name:
             for share_id in view.shares.keys() - {live.copy.share_id for live in members}:
                 head = view.shares[share_id]
+                if any(live.is_nested_in(folder) for live in self._copies.for_share(folder.group, share_id)):
+                    yield FolderShare(head.name, head, None, SYNCED_ELSEWHERE)
+                    continue
                 occupants = self._copies.at(f"{folder.path.rstrip('/')}/{head.name}")
                 is_blocked = any(
-                    self._reconciler.status(live).state is SyncState.BLOCKED for live in occupants
+                    live.is_nested_in(folder) or self._reconciler.status(live).state is SyncState.BLOCKED
+                    for live in occupants
                 )
                 yield FolderShare(head.name, head, None, NAME_TAKEN if is_blocked else SYNCING)
 
@@ -109,13 +112,17 @@ class FolderReports:
                 reason_code="disk-stalled",
                 reason="its disk does not respond",
             )
-        unavailable, top_conflicts = probed
+        unavailable, entries = probed
         # A command may have changed the settings meanwhile, and the old ones have no working copies.
         folder = self._copies.folders.get((folder.group, folder.path), folder)
         mirrored = {live.copy.path for live in self._copies.in_folder(folder) if self._is_mirrored(live)}
         report = replace(
             _empty_report(folder),
-            conflicts=[conflict for conflict in top_conflicts if conflict.path not in mirrored],
+            conflicts=[
+                conflict
+                for conflict in _top_level_conflicts(folder, entries)
+                if conflict.path not in mirrored
+            ],
             unlisted_reason=self._reporter.rejection(folder.group.name),
         )
         if (problem := self._folder_problem(folder, unavailable)) is not None:
@@ -130,10 +137,8 @@ class FolderReports:
                 reason=problem.message,
             )
 
+        report.unpublished.extend(self._unshared_entries(folder, entries))
         present, pending, states = 0, 0, set()
-        for name, issue in self._top_level.rejected.get(folder, {}).items():
-            report.conflicts.append(_skipped_path(Path(folder.path, name), issue))
-            states.add(SyncState.PARTIAL)
         for name, head, live, status, has_arrived in self.folder_shares(folder):
             if live is not None:
                 report.conflicts.extend(self._conflicts(live, folder))
@@ -196,11 +201,11 @@ class FolderReports:
             report = replace(report, reason_code="daemon-stalled", reason=reason)
         return replace(report, sync_state=state)
 
-    async def _probe_disk(self, folder: FolderConfig) -> tuple[str, list[Conflict]] | None:
-        """Return a folder's `_unavailable_reason` and `_top_level_conflicts`, or None if its disk does not respond."""
+    async def _probe_disk(self, folder: FolderConfig) -> tuple[str, list[Path]] | None:
+        """Return a folder's `_unavailable_reason` and `_top_level_entries`, or None if its disk does not respond."""
 
-        def probe(_: object) -> tuple[str, list[Conflict]]:
-            return _unavailable_reason(folder), _top_level_conflicts(folder)
+        def probe(_: object) -> tuple[str, list[Path]]:
+            return _unavailable_reason(folder), _top_level_entries(folder)
 
         # With a quota of its own, a folder's probes neither wait for scans nor fill the pool while they hang.
         task = self._probes.start(self._scan_threads.run(probe, author=Author(folder.path, "status")))
@@ -217,6 +222,8 @@ class FolderReports:
             again = command_line("sync add", folder.group.name)
             message = f"another group now has this name; to sync that group: {again}"
             return Status(SyncState.BLOCKED, "group-replaced", message)
+        if unsupported := why_mode_is_unsupported(folder, is_file=False):
+            return Status(SyncState.BLOCKED, "not-a-folder", " ".join(unsupported))
         if view.lost_reason:
             return Status(SyncState.BLOCKED, "access-lost", view.lost_reason)
         if self._agent.credentials.login_error is not None:
@@ -227,6 +234,16 @@ class FolderReports:
         if unavailable:
             return Status(SyncState.BLOCKED, "directory-missing", unavailable)
         return None
+
+    def _unshared_entries(self, folder: FolderConfig, entries: list[Path]) -> Iterator[str]:
+        """Yield the user's own entries in a group folder, which never publishes them."""
+        if folder.name or folder.mode == "mirror":
+            return
+        selector = Selector(folder.selection)
+        for entry in entries:
+            is_hidden = is_housekeeping(entry.name) or selector.excludes(entry.name)
+            if is_utf8(entry.name) and not is_hidden and not self._copies.at(str(entry)):
+                yield str(entry)
 
     def _is_mirrored(self, live: LiveCopy) -> bool:
         """Whether local changes to a working copy are reverted, so that its conflicts cannot be resolved here."""
@@ -290,15 +307,21 @@ def _empty_report(folder: FolderConfig) -> SyncFolder:
     )
 
 
-def _top_level_conflicts(folder: FolderConfig) -> list[Conflict]:
-    """Return the conflict copies of whole shares, which lie next to them. Blocks."""
-    path, conflicts = Path(folder.path), []
-    with suppress(OSError):
-        for entry in (path.parent if folder.name else path).iterdir():
-            original = conflict_original_path(entry.name)
-            if original and (not folder.name or original == path.name):
-                conflicts.append(_conflict_copy(entry, original))
-    return conflicts
+def _top_level_entries(folder: FolderConfig) -> list[Path]:
+    """Return the entries of the directory that has a folder's working copies, if it is readable. Blocks."""
+    path = Path(folder.path)
+    try:
+        return list((path.parent if folder.name else path).iterdir())
+    except OSError:
+        return []
+
+
+def _top_level_conflicts(folder: FolderConfig, entries: list[Path]) -> Iterator[Conflict]:
+    """Yield the conflict copies of whole shares, which lie next to them."""
+    for entry in entries:
+        original = conflict_original_path(entry.name)
+        if original and (not folder.name or original == base_name(folder.path)):
+            yield _conflict_copy(entry, original)
 
 
 def _skipped_path(path: Path, issue: PathIssue) -> Conflict:

@@ -1,1 +1,1 @@
-"""Creates, renames and deletes whole working copies, which are the top-level entries of a group folder."""
+"""Creates and renames whole working copies, which are the top-level entries of a group folder."""

@@ -1,4 +1,4 @@
-"""Keeps the name of a working copy on disk and the name of its share in agreement."""
+"""Renames a downloaded working copy after its share was renamed, or another share has taken its name."""
 
 from __future__ import annotations
 
@@ -14,8 +14,7 @@ from msgspec.structs import replace
 
 from cluster.api.durable_files import sync_open_folder
 from cluster.api.tasks import finish_even_if_cancelled, finish_in_thread
-from peer.errors import translated_errors
-from peer.home.records import FolderConfig, WorkingCopy
+from peer.home.records import WorkingCopy
 from peer.paths import conflict_copy_paths, conflict_label
 from peer.storage import sqlite_files
 from peer.storage.atomic import Tree, rename_new
@@ -25,21 +24,19 @@ from peer.storage.trash import Trash
 from peer.storage.unsafe_paths import reject_homes
 from peer.storage.update import unchanged_entries
 from peer.sync import errors
-from peer.sync.planning.situation import Move, RenameShare, SetAside, Situation
-from peer.sync.private_paths import ignores_of, private_paths_of, require_safe_name
+from peer.sync.planning.situation import Move, SetAside, Situation
+from peer.sync.private_paths import require_safe_name
 from peer.sync.scan.scanner import Scanner
 from peer.sync.state import folder_settings
 from peer.sync.state.copies import LiveCopy, WorkingCopies
 from peer.sync.state.metadata import is_disk_unavailable
-from peer.tracker.agent import TrackerAgent
-from trimaran.errors import ConflictError, DeniedError, TrimaranError
+from trimaran.errors import ConflictError, TrimaranError
 
 log = logging.getLogger("trimaran.peer.sync")
 
 
 @dataclass(eq=False)
 class Renames:
-    _agent: TrackerAgent
     _store: Store
     _trash: Trash
     _copies: WorkingCopies
@@ -48,11 +45,11 @@ class Renames:
     async def move(self, live: LiveCopy, situation: Situation, step: Move) -> None:
         """Rename a working copy on disk to its share's new name.
 
-        In a folder that only receives, a path that the user shared keeps its name, and leaves the folder instead.
+        A path that the user shared keeps its name, and leaves the folder instead.
         """
         copy, folder = live.copy, situation.folder
         assert folder is not None
-        if copy.is_source and not folder.publishes:
+        if copy.is_source:
             await self._detach(live)
             return
         try:
@@ -61,62 +58,38 @@ class Renames:
         except (OSError, TrimaranError) as error:
             raise errors.not_renamed(copy, error) from error
 
-    async def rename_share(self, live: LiveCopy, situation: Situation, step: RenameShare) -> None:
-        """Rename the share at the trackers, after the user has renamed its working copy."""
-        copy = live.copy
-        try:
-            with translated_errors():
-                response = await self._agent.client.rename_file(copy.group.name, copy.name, step.name)
-        except DeniedError as error:
-            message = f"it is named {step.name} only on this device. {error.message}"
-            raise DeniedError(message, code="rename-blocked") from error
-        log.info("published the rename of %s to %r", copy.label, step.name)
-        self._agent.views.apply(copy.group, response.file)
-
     async def set_aside(self, live: LiveCopy, situation: Situation, step: SetAside) -> None:
         """Free a working copy's path for the share that has that name.
 
-        A mirror trashes it, and other modes give it a conflict name. If it was in the way of its own share, it becomes
-        a new share, and its folder downloads the old one again.
+        A mirror trashes it, and a receive-only folder gives it a conflict name.
         """
         copy, folder = live.copy, situation.folder
         assert folder is not None
-        leaves_share = step.share_id == copy.share_id
-        rivals = self._copies.for_share(copy.group, step.share_id)
-        if copy.is_renamed_locally and any(rival.copy.is_renamed_locally for rival in rivals):
-            raise errors.name_in_use(copy)  # The user has renamed both, so the name is about to become free.
         if copy.staging:
             await self._copies.discard_download(live)
-        if not await asyncio.to_thread(
-            lambda: copy.exists() and (leaves_share or self._store.index.has_rows(copy))
-        ):
+        if not await asyncio.to_thread(lambda: copy.exists() and self._store.index.has_rows(copy)):
             await self._copies.forget(live)
-        elif (copy.is_source and not folder.publishes) or self._copies.others_within(live):
+        elif copy.is_source or self._copies.others_within(live):
             await self._detach(live)
         elif folder.mode == "mirror" and situation.head is None:
             await self.move_to_trash(copy)
             await self._copies.forget(live)
         else:
             for name in conflict_copy_paths(copy.top, conflict_label(copy.user, time.time())):
-                await self._reject_exposing_name(copy, folder, name)
                 with suppress(FileExistsError):
-                    await self.rename_on_disk(live, name, moves_untracked=leaves_share)
+                    await self.rename_on_disk(live, name)
                     break
-            if leaves_share:
-                await self._copies.forget(live, keeps_offers=True)
 
     async def follow_rename(self, live: LiveCopy, name: str) -> None:
         """Give a working copy its share's new name. If none of its files is left, forget it instead.
 
-        Raises `FileExistsError` if the new name is taken, `TrimaranError` with the code "rename-blocked" if it could
-        publish a private entry, and also other `OSError` and `TrimaranError`.
+        Raises `FileExistsError` if the new name is taken, and also other `OSError` and `TrimaranError`.
         """
         copy, copies = live.copy, self._copies
         if (folder := live.synced_folder) is not None:
-            # The files would keep their old name, and look like a new share once the disk is back.
+            copies.reject_two_way_folder(str(copy.folder / name))
             if await asyncio.to_thread(is_disk_unavailable, copy, folder):
                 raise errors.folder_missing(copy)
-            await self._reject_exposing_name(copy, folder, name)
         # A rename would also move the files of the other working copies at or below this path.
         if copies.others_within(live):
             raise FileExistsError
@@ -126,34 +99,25 @@ class Renames:
 
         def is_lost() -> bool:
             """Whether the files under both names, if any, have nothing to do with this working copy. Blocks."""
-            if folder is not None and folder.publishes and copy.exists():
-                return False  # Whatever differs from the rows is a local change.
-            # A deletion that would spread loses to the rename. Any other one continues under the new name.
+            # A working copy that the user has deleted stays deleted under the new name.
             is_deleted = not copy.exists() and not os.path.lexists(copy.folder / name)
-            if folder is not None and is_deleted and not (copy.deletion and copy.deletion.spreads):
+            if folder is not None and is_deleted:
                 return False
             live.recover(self._store)
             has_file = any(any(unchanged_entries(copy, self._store, top)) for top in (copy.top, name))
             return not has_file and (self._store.index.has_rows(copy) or os.path.lexists(copy.folder / name))
 
         await self._scanner.scan(live)  # This updates the signatures by which the files are recognized.
-        issue = live.local.observation.issues.get(copy.top)
-        if issue is not None and issue.code in ("secrets", "other-spelling"):
-            # Its name may be all that keeps the file from being published, and another member has chosen the new one.
-            raise ConflictError(
-                "it has local changes that look secret, and the new name could publish them",
-                code="rename-blocked",
-            )
         if await asyncio.to_thread(is_lost):
             await copies.discard_download(live)
             await copies.forget(live)
         else:
             await self.rename_on_disk(live, name)
 
-    async def rename_on_disk(self, live: LiveCopy, name: str, *, moves_untracked: bool = False) -> None:
+    async def rename_on_disk(self, live: LiveCopy, name: str) -> None:
         """Rename a working copy within its folder.
 
-        Only the record changes if its path no longer exists, or if it has no rows and `moves_untracked` is not set.
+        Only the record changes if its path no longer exists, or if it has no rows.
         """
         copy, old_top = live.copy, live.copy.top
         folder, new_path = live.synced_folder, str(copy.folder / name)
@@ -166,9 +130,8 @@ class Renames:
                 raise ConflictError(message, code="rename-blocked")
             folder_settings.carry_over(self._store.database, copy, replace(copy, path=new_path), folder)
             must_move = copy.exists() and copy.top != name
-            if must_move and (moves_untracked or self._store.index.has_rows(copy)):
-                names = old_top, name
-                with ignores_of(copy, folder).protecting(names, renamed=names), Tree(copy.folder) as tree:
+            if must_move and self._store.index.has_rows(copy):
+                with Tree(copy.folder) as tree:
                     rename_new(tree.at(old_top), tree.at(name))
                     sync_open_folder(tree.root)
                 log.info("renamed %r to %r", copy.path, name)
@@ -199,17 +162,6 @@ class Renames:
                 return self._trash.put(copy, tree, copy.top, known)
 
         return await finish_in_thread(put)
-
-    async def _reject_exposing_name(self, copy: WorkingCopy, folder: FolderConfig, name: str) -> None:
-        """Raise `TrimaranError` if a new name would let the folder publish a path that its patterns leave out."""
-
-        def is_exposed() -> bool:
-            return private_paths_of(self._store, copy, folder).is_exposed_by_name(name)
-
-        if folder.publishes and await asyncio.to_thread(is_exposed):
-            raise ConflictError(
-                "the new name would publish files that the folder's patterns exclude", code="rename-blocked"
-            )
 
     async def _detach(self, live: LiveCopy) -> None:
         """Take a working copy out of its synced folder, so that the group cannot move the user's own files."""

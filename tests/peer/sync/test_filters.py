@@ -60,17 +60,20 @@ async def test_deliberate_skips_are_distinguished_from_failures(devices: Devices
 
 
 @pytest.mark.parametrize("change", ["options", "removal", "rename"])
-@pytest.mark.ci_cases("rename")
+@pytest.mark.ci_cases("options", "rename")
 async def test_files_that_were_deleted_while_excluded_return_when_the_exclusion_ends(
     devices: Devices, tmp_path: Path, change: str
 ) -> None:
     ana, ben, crew, name = await devices.add("ana"), await devices.add("ben"), tmp_path / "crew", "trip"
     files = {"a": b"a", "b": b"b", "c": b"c", "videos/x": b"x"}
     await ana.sync.add("boats/trip", write(tmp_path / "anas", files))
-    await ben.sync.add("boats", crew)
+    shared, path, pattern = "boats/trip", crew / "trip", "videos/"
+    if change == "rename":  # Only the patterns of a group folder depend on the name of a share.
+        shared, path, pattern = "boats", crew, "trip/videos/"
+    await ben.sync.add(shared, path)
     await arrives(crew / "trip/videos/x", "x")
     await ben.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
-    await ben.sync.add("boats", crew, exclude=["trip/videos/"])
+    await ben.sync.add(shared, path, exclude=[pattern])
     shutil.rmtree(crew / "trip/videos")
 
     if change == "removal":
@@ -78,7 +81,7 @@ async def test_files_that_were_deleted_while_excluded_return_when_the_exclusion_
     if change == "rename":
         await ana.mv("boats/trip", name := "voyage")
     else:
-        await ben.sync.add("boats", crew, exclude=["!trip/videos/"])
+        await ben.sync.add(shared, path, exclude=[f"!{pattern}"])
 
     async def has_reacted() -> bool:
         return (crew / name / "videos/x").exists() or len(await ana.log(f"boats/{name}")) > 1

@@ -120,10 +120,17 @@ async def test_share_and_sync_add_use_the_same_settings(devices: Devices, tmp_pa
     assert await ana.file_paths("boats/site") == ["first", "page"]
 
 
-@pytest.mark.parametrize("shared", ["boats", "boats/site"])
 @pytest.mark.parametrize(
-    ("mode", "how"),
-    [("mirror", "command"), ("two-way", "command"), ("receive-only", "rename"), ("two-way", "copy")],
+    ("mode", "how", "shared"),
+    [
+        ("mirror", "command", "boats"),
+        ("mirror", "command", "boats/site"),
+        ("receive-only", "rename", "boats"),
+        ("receive-only", "rename", "boats/site"),
+        ("receive-only", "copy", "boats"),
+        ("two-way", "command", "boats/site"),
+        ("two-way", "copy", "boats/site"),
+    ],
 )
 @pytest.mark.ci_cases("mirror-command-boats", "two-way-copy-boats/site", "receive-only-rename-boats")
 async def test_a_moved_folder_keeps_its_base_and_its_history(

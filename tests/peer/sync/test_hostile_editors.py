@@ -23,13 +23,12 @@ PROJECT = "boats/project"
 EMPTY = blake3_digest(b"")
 
 
-@pytest.mark.parametrize("synced", [PROJECT, "boats"])
 async def test_the_last_editor_cannot_make_a_folder_publish_again_after_its_share_was_deleted(
-    devices: Devices, tmp_path: Path, synced: str
+    devices: Devices, tmp_path: Path
 ) -> None:
     ana, mal = await devices.add("ana"), await devices.add("mal")
     anas, mals = write(tmp_path / "anas/project", readme="hi"), tmp_path / "mals/project"
-    await ana.sync.add(synced, anas if synced == PROJECT else anas.parent)
+    await ana.sync.add(PROJECT, anas)
     await eventually(lambda: ana.ls("boats"), bool)
     await mal.get(PROJECT, mals.parent)
     await mal.share(write(mals, edit="by mal"), replace=True)
@@ -41,13 +40,9 @@ async def test_the_last_editor_cannot_make_a_folder_publish_again_after_its_shar
 
     await mal.share(mals)
     await mal.share(write(mals, last="last"), replace=True)
-    if synced == PROJECT:
-        await ana.until_cached("project")
-        await ana.restart()
-        await ana.until_sync(lambda report: report.reason_code == "removed")
-    else:
-        await arrives(anas / "last", "last")
-        assert "diary" not in read(anas)
+    await ana.until_cached("project")
+    await ana.restart()
+    await ana.until_sync(lambda report: report.reason_code == "removed")
     assert await mal.file_paths(PROJECT) == ["edit", "last", "readme"]
 
 
@@ -311,33 +306,3 @@ async def test_a_deleted_share_does_not_return_through_a_merge_by_its_author(
         lambda report: report.reason_code in ("missing-pieces", "no-peers") or report.present
     )
     assert not report.present and (await ana.log("boats/leak"))[-1].seeders == 0
-
-
-async def test_a_withdrawn_manifest_does_not_return_from_another_device_of_the_user_who_merged_it(
-    devices: Devices, tmp_path: Path
-) -> None:
-    ana, laptop = (
-        await devices.add("ana"),
-        await devices.sign_in("ana", machine="laptop", home=tmp_path / "home"),
-    )
-    anas = write(tmp_path / "anas", note="secret")
-    await ana.sync.add("boats/note", anas / "note")
-    await ana.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
-    await laptop.sync.add("boats", tmp_path / "laptop")
-    (leak,) = await eventually(lambda: ana.log("boats/note"), lambda versions: versions[0].seeders == 2)
-    encoded = await devices.request_manifest(ana, leak.manifest_id)
-    assert encoded is not None
-    await laptop.stop()
-    write(anas, note="harmless")
-    await eventually(lambda: ana.log("boats/note"), lambda versions: len(versions) == 2)
-    await ana.rm("boats/note@1")
-    async with fake_seeder(devices, "mal") as mal:
-        bait = decode_manifest(leak.manifest_id, encoded)
-        await mal.publish("note", bait, lineage=await forged_lineage(mal, (2, 2)))
-        versions = await eventually(lambda: ana.log("boats/note"), lambda versions: versions[-1].version == 4)
-        assert (versions[-1].shared_by, versions[-1].manifest_id) == ("ana", leak.manifest_id)
-        await laptop.start()
-        await eventually(lambda: devices.request_manifest(laptop, leak.manifest_id), bool)
-        await mal.leave()
-    await laptop.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE or report.skipped)
-    assert not await (await raw_member(devices, "ana")).is_served(laptop, leak.manifest_id)

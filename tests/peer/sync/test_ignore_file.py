@@ -37,55 +37,47 @@ async def test_a_project_is_up_to_date_after_one_question(devices: Devices, tmp_
 
 
 @pytest.mark.parametrize(
-    ("shared", "rules", "change"),
+    ("rules", "change"),
     [
-        ("boats/work", {RULES: "diary"}, {RULES: "other"}),
-        ("boats/work", {RULES: "diary"}, {f"docs/{RULES}": "!diary"}),
-        ("boats/work", {RULES: "#include .gitignore", ".gitignore": "diary"}, {".gitignore": None}),
-        ("boats", {RULES: "/docs/diary"}, {RULES: "other"}),
-        ("boats", {RULES: "/docs/diary"}, {RULES: None}),
-        ("boats", {RULES: "/docs/diary"}, "rename"),
+        ({RULES: "diary"}, {RULES: "other"}),
+        ({RULES: "diary"}, {f"docs/{RULES}": "!diary"}),
+        ({RULES: "#include .gitignore", ".gitignore": "diary"}, {".gitignore": None}),
+        ({RULES: "/docs/diary"}, {RULES: None}),
     ],
 )
-@pytest.mark.ci_cases("boats-rules3-change3", "boats-rules4-change4")
+@pytest.mark.ci_cases("rules0-change0", "rules3-change3")
 async def test_another_member_cannot_publish_an_ignored_file(
     devices: Devices,
     tmp_path: Path,
-    shared: str,
     rules: dict[str, str],
-    change: Mapping[str, str | None] | str,
+    change: Mapping[str, str | None],
 ) -> None:
     vic, mal, mals = await devices.add("vic"), await devices.add("mal"), tmp_path / "mals"
-    files, docs = rules | {"docs/readme": "1"}, "docs"
+    files = rules | {"docs/readme": "1"}
     vics = write(tmp_path / "vics", files | {"docs/diary": "private"})
-    await vic.sync.add(shared, vics)
-    await mal.sync.add(shared, mals)
+    await vic.sync.add("boats/work", vics)
+    await mal.sync.add("boats/work", mals)
     for path, content in files.items():
         await arrives(mals / path, content)
     await up_to_date(mal)
-    if isinstance(change, str):
-        docs = "papers"
-        await mal.mv("boats/docs", docs)
-    else:
-        write(mals, change)
-    assert (await vic.until_asked("secrets", 1)).paths == [str(vics / docs / "diary")]
+    write(mals, change)
+    assert (await vic.until_asked("secrets", 1)).paths == [str(vics / "docs" / "diary")]
     await vic.restart()
-    write(vics / docs, later="1")
-    await arrives(mals / docs / "later", "1")
-    assert not (mals / docs / "diary").exists()
-    await vic.sync.answer(shared, "share")
-    await arrives(mals / docs / "diary", "private")
+    write(vics / "docs", later="1")
+    await arrives(mals / "docs" / "later", "1")
+    assert not (mals / "docs" / "diary").exists()
+    await vic.sync.answer("boats/work", "share")
+    await arrives(mals / "docs" / "diary", "private")
 
 
-@pytest.mark.parametrize("shared", ["boats", "boats/work"])
 async def test_ignoring_deletes_nothing_and_own_rules_need_no_consent(
-    devices: Devices, tmp_path: Path, shared: str
+    devices: Devices, tmp_path: Path
 ) -> None:
     ana, ben, bens = await devices.add("ana"), await devices.add("ben"), tmp_path / "bens"
     files = dict.fromkeys(("video", "docs/raw/video", "docs/readme", RULES), "draft")
     anas = write(tmp_path / "anas", files, draft="1")
-    await ana.sync.add(shared, anas)
-    await ben.sync.add(shared, bens)
+    await ana.sync.add("boats/work", anas)
+    await ben.sync.add("boats/work", bens)
     for path in files:
         await arrives(bens / path, "draft")
     await up_to_date(ben)
@@ -149,18 +141,3 @@ async def test_files_stay_private_in_a_directory_that_this_device_includes_again
     await mal.share(write(tmp_path / "work", {RULES: "out"}), replace=True, force=True)
     await arrives(vics / RULES, "out")
     assert (await vic.until_asked("secrets", 1)).paths == [str(vics / "out/diary")]
-
-
-async def test_a_member_cannot_rename_an_ignored_edit_to_an_allowed_secret(
-    devices: Devices, tmp_path: Path
-) -> None:
-    vic, mal = await devices.add("vic"), await devices.add("mal")
-    await mal.share(write(tmp_path / "mals", diary="bait") / "diary")
-    vics = write(tmp_path / "vics", {RULES: "diary"})
-    await vic.sync.add("boats", vics, allow_secrets=["*.p12"])
-    await arrives(vics / "diary", "bait")
-    await up_to_date(vic)
-    write(vics, diary="private")
-    await mal.mv("boats/diary", "diary.p12")
-    await arrives(vics / "diary.p12", "private")
-    assert (await vic.until_asked("secrets", 1)).paths == [str(vics / "diary.p12")]

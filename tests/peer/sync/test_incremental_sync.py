@@ -75,14 +75,13 @@ def walks(monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
 @pytest.mark.skipif(
     sys.platform != "linux", reason="optional: only inotify is trusted to report every change"
 )
-@pytest.mark.parametrize("shared", ["boats/data", "boats"])
 async def test_a_first_sync_walks_a_large_tree_once_and_still_sees_later_changes(
-    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, walks: Counter[str], shared: str
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, walks: Counter[str]
 ) -> None:
     monkeypatch.setattr("peer.sync.scan.scanner.PATHS_MAX", 10)
     anas = write(tmp_path / "anas/data", {"note": "old"} | {f"photos/{number}": "x" for number in range(20)})
     ana, ben = await devices.add("ana"), await devices.add("ben")
-    await ana.sync.add(shared, anas if "/" in shared else anas.parent)
+    await ana.sync.add("boats/data", anas)
     write(anas, note="new")
     await eventually(lambda: ana.ls("boats"), bool)
     await ben.sync.add("boats/data", bens := tmp_path / "bens", mode="receive-only", include=("note",))

@@ -49,11 +49,10 @@ async def test_a_group_folder_that_replaces_another(devices: Devices, docs: Path
     ana = await devices.add("ana")
     await ana.sync.add("boats/docs", docs, exclude=["diary"])
     await ana.sync.remove("boats/docs")
-    await ana.sync.add(
-        "boats", tmp_path / "first", exclude=["!d*"], allow_secrets=[".env"], quota_bytes=1 << 30
-    )
+    await ana.sync.add("boats", tmp_path / "first", exclude=["!d*"], quota_bytes=1 << 30)
     write(docs, {".env": "secret"})
     assert (await ana.sync.add("boats", docs.parent)).quota_bytes == 1 << 30
+    await ana.sync.add("boats/docs", docs, mode="two-way")
     assert await published(ana, docs) == ["brief"]
 
 
@@ -72,14 +71,6 @@ async def test_the_parent_of_a_stopped_folder(devices: Devices, docs: Path) -> N
     await ana.sync.remove("boats/papers")
     await ana.sync.add("boats/work", docs.parent)
     assert await published(ana, docs.parent) == ["docs/brief"]
-
-
-async def test_another_share_inside_a_moved_folder(devices: Devices, docs: Path, tmp_path: Path) -> None:
-    ana = await devices.add("ana")
-    await ana.share(docs, name="papers", exclude=["diary"])
-    await ana.sync.add("boats", docs.parent)
-    await ana.sync.move("boats", tmp_path / "moved")
-    assert await published(ana, tmp_path / "moved/docs") == ["brief"]
 
 
 async def test_the_new_target_of_a_link(devices: Devices, docs: Path, tmp_path: Path) -> None:
@@ -107,19 +98,6 @@ async def test_a_member_cannot_redirect_a_followed_link(devices: Devices, docs: 
     await until((anas / "latest/diary").exists)
     await fails("unsafe-link", ana.sync.add("boats/latest"))
     assert await ana.file_paths("boats/latest") == ["brief"]
-
-
-async def test_a_rename_does_not_bring_back_a_permission(devices: Devices, docs: Path) -> None:
-    mal, ana = await devices.add("mal"), await devices.add("ana")
-    await ana.share(docs, allow_secrets=[".env"])
-    await ana.sync.add("boats", docs.parent)
-    await mal.mv("boats/docs", "papers")
-    await ana.until_transfers(lambda rows: rows[0].path.endswith("papers"))
-    await ana.share(docs.with_name("papers"), reset=["all"])
-    write(docs.with_name("papers"), {".env": "secret"})
-    await mal.mv("boats/papers", "docs")
-    await until(docs.exists)
-    assert await published(ana, docs) == ["brief", "diary"]
 
 
 async def test_a_shared_link_keeps_its_name_and_exclusions(
@@ -159,8 +137,10 @@ async def test_a_repeated_exclusion_overrides_a_negation(devices: Devices, docs:
 
 async def test_a_share_that_was_renamed_inside_a_stopped_folder(devices: Devices, docs: Path) -> None:
     ana = await devices.add("ana")
+    (docs / "diary").unlink()
+    await ana.share(docs)
     await ana.sync.add("boats", docs.parent, exclude=["docs/diary"])
-    await ana.until_sync(lambda report: report.present)
+    write(docs, diary="private")
     await ana.sync.remove("boats")
     await ana.sync.add("boats/docs", docs.rename(docs.with_name("papers")))
     assert await published(ana, docs.with_name("papers"), "docs") == ["brief"]

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import errno
-import shutil
 import socket
 import time
 from collections.abc import AsyncIterator
@@ -365,56 +364,6 @@ async def test_a_folder_is_not_up_to_date_between_two_attempts_to_merge(
         lambda report: report.sync_state is SyncState.UP_TO_DATE or send.call_count > attempts + 2
     )
     assert report.sync_state is not SyncState.UP_TO_DATE
-
-
-async def test_deleting_a_top_level_folder_spares_a_skipped_edit(devices: Devices, ana: Device) -> None:
-    ben = await devices.add("ben")
-    await ben.sync.add("boats", directory_of(ben).parent, allow_mass_deletion=True)
-    await until_current(ana, ben)
-    await ben.stop()
-    await edit(ana, results="new")
-    await ana.stop()
-    await skip_head(ben)
-    shutil.rmtree(directory_of(ben))
-    await eventually(lambda: ben.log(SHARE), lambda versions: len(versions) == 4)
-    await ana.start()
-    await until_current(ana, ben)
-    assert read(directory_of(ben)) == {"results": b"new"}
-
-
-async def test_divergent_edits_of_a_single_file_are_both_kept(devices: Devices) -> None:
-    ana, ben = await devices.add("ana"), await devices.add("ben")
-    await ana.sync.add("boats", write(directory_of(ana), notes="first"))
-    await ben.sync.add("boats", directory_of(ben))
-    await until_current(ana, ben)
-    await ben.stop()
-    await edit(ana, notes="ana's")
-    await ana.stop()
-    await ben.start()
-    write(directory_of(ben), notes="ben's")
-    await eventually(lambda: ben.log(SHARE), lambda versions: len(versions) == 3)
-    await ana.start()
-    await until_current(ana, ben)
-    assert sorted(read(directory_of(ana)).values()) == [b"ana's", b"ben's"]
-
-
-async def test_a_file_that_replaces_a_folder_is_merged_with_a_divergent_edit(devices: Devices) -> None:
-    ana, ben = await devices.add("ana"), await devices.add("ben")
-    await devices.promote("ben")
-    await ana.sync.add("boats", write(directory_of(ana), {"notes/plan": "monday", "notes/budget": "100"}))
-    await ben.sync.add("boats", directory_of(ben))
-    await until_current(ana, ben)
-    await ben.stop()
-    await edit(ana, **{"notes/plan": "tuesday"})
-    await ana.stop()
-    shutil.rmtree(directory_of(ben) / "notes")
-    write(directory_of(ben), notes="a file")
-    await ben.start()
-    await eventually(lambda: ben.log(SHARE), lambda versions: len(versions) == 3)
-    await ana.start()
-    await eventually(lambda: ben.log(SHARE), lambda versions: len(versions) > 3)
-    await until_current(ana, ben)
-    assert sorted(read(directory_of(ana)).values()) == [b"a file", b"tuesday"]
 
 
 @pytest.mark.parametrize("why", ["seen", "withdrawn"])

@@ -88,34 +88,3 @@ async def test_a_disk_without_modes_does_not_publish_its_executable_bit(
     write(bens, {"notes.txt": "second"})
     await arrives(anas / "notes.txt", "second")
     assert not any(os.access(anas / name, os.X_OK) for name in ("notes.txt", "media/film.iso"))
-
-
-async def test_a_secret_in_place_of_a_received_single_file_is_not_published(
-    devices: Devices, tmp_path: Path
-) -> None:
-    ana, ben, bens = await devices.add("ana"), await devices.add("ben"), tmp_path / "bens"
-    write(tmp_path / "anas", {"server.key": "put the key here"})
-    await ana.sync.add("boats", tmp_path / "anas")
-    await ben.sync.add("boats", bens)
-    await arrives(bens / "server.key", "put the key here")
-    write(bens, {"server.key": "-----BEGIN PRIVATE KEY-----\n" + "A" * 64})
-    await ben.until_asked("secrets", 1)
-    assert len(await ana.log("boats/server.key")) == 1
-
-
-async def test_a_rename_does_not_publish_a_secret_that_was_skipped(devices: Devices, tmp_path: Path) -> None:
-    ana, ben, bens = await devices.add("ana"), await devices.add("ben"), tmp_path / "bens"
-    await ana.sync.add("boats", write(tmp_path / "anas", id_rsa="harmless"), allow_secrets=["id_rsa"])
-    await ben.sync.add("boats", bens)
-    await arrives(bens / "id_rsa", "harmless")
-    write(bens, id_rsa="a real key")
-    await ben.until_asked("secrets", 1)
-
-    await ana.mv("boats/id_rsa", "notes.bin")
-    await ben.until_sync(lambda report: bool(report.skipped) or (bens / "notes.bin").exists())
-    assert (bens / "id_rsa").exists()
-    await ben.until_skipped("notes.bin", "rename-blocked")
-    assert len(await ana.log("boats/notes.bin")) == 1
-
-    write(bens, id_rsa="harmless")
-    await arrives(bens / "notes.bin", "harmless")

@@ -93,11 +93,10 @@ def test_no_link_leads_into_the_metadata(target: str) -> None:
         Manifest.of("folder", [LinkEntry("link", target)])
 
 
-@pytest.mark.parametrize("shared", ["boats", "boats/site"])
-async def test_a_restored_backup_undoes_nothing(devices: Devices, tmp_path: Path, shared: str) -> None:
+async def test_a_restored_backup_undoes_nothing(devices: Devices, tmp_path: Path) -> None:
     ana, folder = await devices.add("ana"), tmp_path / "folder"
-    site = write(folder / "site" if shared == "boats" else folder, dict.fromkeys("abcd", "first"))
-    await ana.sync.add(shared, folder)
+    site = write(folder, dict.fromkeys("abcd", "first"))
+    await ana.sync.add("boats/site", folder)
     await ana.until_sync(lambda report: report.present == 1 and report.sync_state is SyncState.UP_TO_DATE)
     backup = shutil.copytree(folder, tmp_path / "backup")
     write(site, a="newer text", e="added")

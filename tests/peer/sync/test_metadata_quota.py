@@ -615,8 +615,9 @@ async def test_an_authors_downloads_do_not_delay_scanning_the_authors_other_shar
     ben, may_finish = await devices.add("ben"), threading.Event()
     await devices.promote("ben")
     await mal.publish("notes", Manifest.of("folder", [FolderEntry("empty")]))
-    await ben.sync.add("boats", tmp_path / "crew", mode="two-way")
+    await ben.sync.add("boats/notes", tmp_path / "crew/notes")
     await ben.until_sync(lambda report: report.sync_state == "up-to-date")
+    await ben.sync.add("boats", tmp_path / "crew")
     downloads = ben.internals.engine.downloads.active
     monkeypatch.setattr(Staging, "reuse", lambda *_: may_finish.wait(600))
     try:

@@ -61,15 +61,11 @@ async def until_waiting(device: Device) -> None:
     assert "notes" in report.skipped[0].reason
 
 
-@pytest.mark.parametrize(("shared", "path"), [("boats/work", ""), ("boats", ""), ("boats/notes", "notes")])
-@pytest.mark.ci_cases("boats-")
-async def test_a_query_elsewhere_removes_no_rows(
-    devices: Devices, tmp_path: Path, shared: str, path: str
-) -> None:
+async def test_a_query_elsewhere_removes_no_rows(devices: Devices, tmp_path: Path) -> None:
     ana, ben = await devices.add("ana"), await devices.add("ben")
     anas, bens = create(tmp_path / "anas"), write(tmp_path / "bens") / "notes"
-    await ana.sync.add(shared, anas.parent / path)
-    await ben.sync.add(shared, bens.parent / path)
+    await ana.sync.add("boats/work", anas.parent)
+    await ben.sync.add("boats/work", bens.parent)
     await arrives(bens, anas.read_bytes())
     with application(anas) as execute:
         execute(INSERT)

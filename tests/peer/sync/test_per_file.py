@@ -317,69 +317,6 @@ async def test_an_edit_does_not_wait_long_for_a_conflicting_file(team: Team, obs
     await until(lambda: [path.read_bytes() for path in team.anas.glob("doc1.conflict-ana-*")] == [video])
 
 
-@pytest.mark.parametrize("obstacle", ["absent author", "later edit", "slow link", "quota"])
-@pytest.mark.ci_cases("absent author")
-async def test_the_edit_of_a_single_file_does_not_wait_for_a_conflicting_version(
-    devices: Devices, tmp_path: Path, obstacle: str
-) -> None:
-    ana = await devices.add("ana")
-    # If Cy gave up on Ben's manifest after its restart, Cy's edit would keep the name instead.
-    cy = await devices.add("cy", timings=fast(unavailable_seconds=60))
-    ben = await devices.add("ben", timings=fast(conflict_seconds=0.5))
-    folders = anas, bens, cys = [tmp_path / name for name in ("anas", "bens", "cys")]
-    await ana.sync.add("boats", write(anas, deck="first"))
-    await ben.sync.add("boats", bens, quota_bytes=4 * MIB if obstacle == "quota" else 0)
-    await cy.sync.add("boats", cys)
-    for folder in folders:
-        await arrives(folder / "deck", "first")
-    await cy.limit(upload=SLOW_BYTES_PER_SECOND)
-    write(cys, deck=(by_cy := os.urandom(VIDEO_BYTES)))
-    await until_downloading(ana)
-    if obstacle in ("absent author", "later edit"):
-        await cy.stop()
-    if obstacle == "later edit":
-        write(cys, deck=(by_cy := b"on the train"))
-
-    for text in ("first save", "second save"):
-        write(bens, deck=text)
-        await arrives(anas / "deck", text)
-
-    await ben.sync.add("boats", bens, quota_bytes=0)
-    await (cy.limit(upload=0) if cy.is_running else cy.start(up_bytes_per_second=0))
-    await until(lambda: all(any(folder.glob("deck.conflict-*")) for folder in folders))
-    for device, folder in zip((ana, ben, cy), folders, strict=True):
-        await arrives(folder / "deck", "second save")
-        await device.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
-        [conflict_copy] = folder.glob("deck.conflict-*")
-        assert conflict_copy.name.startswith("deck.conflict-cy-") and conflict_copy.read_bytes() == by_cy
-
-
-async def test_the_deletion_of_a_single_file_neither_waits_for_a_skipped_version_nor_loses_it(
-    devices: Devices, tmp_path: Path
-) -> None:
-    team = ana, ben, cy = [await devices.add(name) for name in ("ana", "ben", "cy")]
-    folders = anas, bens, cys = [tmp_path / name for name in ("anas", "bens", "cys")]
-    write(anas, deck="first")
-    for device, folder in zip(team, folders, strict=True):
-        await device.sync.add("boats", folder)
-        await arrives(folder / "deck", "first")
-    await cy.limit(upload=SLOW_BYTES_PER_SECOND)
-    write(cys, deck=(by_cy := os.urandom(VIDEO_BYTES)))
-    await until_downloading(ana)
-    await cy.stop()
-    write(bens, deck="second")
-    await arrives(anas / "deck", "second")
-    await ben.until_sync(lambda report: [name.split("/")[0] for name in report.waiting_for] == ["cy"])
-
-    write(bens, deck=None)
-    await until(lambda: not (anas / "deck").exists())
-    assert not (bens / "deck").exists()
-
-    await cy.start(up_bytes_per_second=0)
-    for folder in folders:
-        await arrives(folder / "deck", by_cy)
-
-
 async def test_the_files_of_a_withdrawn_base_are_served_again_during_an_interrupted_update(
     team: Team, devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -14,12 +14,10 @@ from peer.patterns import SECRETS, Patterns
 from peer.sync.receive.fetch import FileFetcher
 from peer.sync.receive.merge import Merger
 from testkit.case_insensitive import ignore_case
-from testkit.files import arrives, names, paths_below, read, write
+from testkit.files import arrives, paths_below, read, write
 from testkit.peers.devices import Device, Devices, fast
 from testkit.peers.fake_seeder import fake_seeder
 from testkit.waiting import eventually, until
-from trimaran.errors import TrimaranError
-from trimaran.reports import SyncState
 
 SHARE = "boats/project"
 PRIVATE = dict.fromkeys((".netrc", ".aws/credentials", "config/prod.yml", "private/diary"), b"private")
@@ -173,7 +171,7 @@ async def test_a_download_does_not_install_a_skipped_link(devices: Devices, tmp_
     source = write(tmp_path / "project", {"docs/index": "hello"})
     (source / "private").symlink_to("docs")
     await mal.share(source)
-    await vic.sync.add("boats", vics, exclude=["private/"])
+    await vic.sync.add(SHARE, vics / "project", exclude=["private/"])
     await vic.until_sync(lambda report: report.ignored)
     await vic.get(SHARE, vics, replace=True)
     assert links_in(vics) == set()
@@ -190,44 +188,6 @@ async def test_the_web_ui_does_not_offer_a_link_to_an_excluded_path(devices: Dev
         await vic.sync.add("boats", tmp_path / "vics", exclude=["private"])
         report = await vic.until_sync(lambda report: report.ignored)
     assert [(Path(issue.path).name, issue.code) for issue in report.ignored] == [("door", "unsafe-link")]
-
-
-async def test_get_does_not_perform_a_blocked_rename(devices: Devices, tmp_path: Path) -> None:
-    mal, vic, vics = await devices.add("mal"), await devices.add("vic"), tmp_path / "vics"
-    await mal.share(write(tmp_path / "project", readme="hello"))
-    await vic.sync.add("boats", vics, exclude=["/project/private"])
-    await arrives(vics / "project/readme", "hello")
-    write(vics / "project", private="vic's")
-    await mal.mv(SHARE, "renamed")
-    await vic.until_skipped("renamed", "rename-blocked")
-    with pytest.raises(TrimaranError) as raised:
-        await vic.get("boats/renamed", vics)
-    assert raised.value.code == "rename-blocked"
-    assert (vics / "project/private").exists() and not (vics / "renamed").exists()
-
-
-@pytest.mark.parametrize(
-    "patterns",
-    [{"exclude": ["/project/notes/diary"]}, {"include": ["draft", "*.md"]}],
-    ids=["exclude", "include"],
-)
-async def test_a_rename_does_not_bring_a_link_to_a_private_path(
-    devices: Devices, tmp_path: Path, patterns: dict[str, Any]
-) -> None:
-    mal, vic, vics = await devices.add("mal"), await devices.add("vic"), tmp_path / "vics"
-    source = write(tmp_path / "draft", {"docs.md/index": "hello"})
-    (source / "notes").symlink_to("docs.md")
-    await mal.share(source)
-    await vic.sync.add("boats", vics, **patterns)
-    await arrives(vics / "draft/docs.md/index", "hello")
-    await vic.until_sync(lambda report: report.sync_state in ("blocked", "partial", "up-to-date"))
-    await mal.mv("boats/draft", "project")
-    await vic.until_sync(
-        lambda report: (
-            (vics / "project").exists() or "rename-blocked" in [skipped.code for skipped in report.skipped]
-        )
-    )
-    assert not (vics / "project/notes").is_symlink()
 
 
 def test_a_link_gains_nothing_from_a_directory_with_the_name_of_a_template() -> None:
@@ -274,22 +234,6 @@ async def test_another_spelling_cannot_capture_later_writes_to_a_private_path(
     write(project, written)
     published = await published_paths(vic, project)
     assert published & written.keys() == (set() if ignores_case else written.keys())
-
-
-@pytest.mark.parametrize("name", ["Private", "taxes.tmp", "Photos"])
-async def test_a_share_cannot_adopt_a_directory_with_another_spelling(
-    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str
-) -> None:
-    vic, mal = await devices.add("vic"), await devices.add("mal")
-    own = write(tmp_path / "vics" / name, diary="private")
-    ignore_case(monkeypatch, own.parent)
-    await mal.share(write(tmp_path / "bait", bait="1"), name=name.upper())
-    await vic.sync.add("boats", own.parent, exclude=["Private", "Photos/diary"])
-    report = await vic.until_sync(
-        lambda report: report.sync_state is SyncState.PARTIAL or report.skipped or (own / "bait").exists()
-    )
-    assert names(own) == {"diary"}
-    assert [(skipped.name, skipped.code) for skipped in report.skipped] == [(name.upper(), "unsafe-path")]
 
 
 async def test_a_file_that_has_gained_a_key_since_the_scan_does_not_follow_a_move(

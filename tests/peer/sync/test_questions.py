@@ -12,17 +12,16 @@ from testkit.peers.devices import Device, Devices, fails
 from testkit.waiting import until
 from trimaran.reports import Answer, SyncState
 
+SHARE = "boats/work"
 PHOTOS = {f"photos/{number}": f"photo {number}" for number in range(12)}
 
 
-async def sync_pair(
-    devices: Devices, tmp_path: Path, shared: str, files: Mapping[str, str]
-) -> tuple[Device, Path, Path]:
+async def sync_pair(devices: Devices, tmp_path: Path, files: Mapping[str, str]) -> tuple[Device, Path, Path]:
     """Return Ana and the folders of Ana and Ben, once Ben has her files."""
     ana, ben = await devices.add("ana"), await devices.add("ben")
     anas, bens = write(tmp_path / "anas", files), tmp_path / "bens"
-    await ana.sync.add(shared, anas)
-    await ben.sync.add(shared, bens)
+    await ana.sync.add(SHARE, anas)
+    await ben.sync.add(SHARE, bens)
     for path, content in files.items():
         await arrives(bens / path, content)
     await ana.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
@@ -30,20 +29,18 @@ async def sync_pair(
 
 
 async def test_deleting_a_few_files_is_ordinary_work(devices: Devices, tmp_path: Path) -> None:
-    _, anas, bens = await sync_pair(devices, tmp_path, "boats/work", {"video": "x" * 100_000, "note": "1"})
+    _, anas, bens = await sync_pair(devices, tmp_path, {"video": "x" * 100_000, "note": "1"})
     for name in ("video", "note"):
         (anas / name).unlink()
     await until(lambda: not (bens / "video").exists() and not (bens / "note").exists())
 
 
-@pytest.mark.parametrize("shared", ["boats", "boats/work"])
 @pytest.mark.parametrize("answer", ["delete", "restore"])
-@pytest.mark.ci_cases("delete-boats", "restore-boats/work")
 async def test_a_mass_deletion_holds_only_its_own_paths(
-    devices: Devices, tmp_path: Path, shared: str, answer: Answer
+    devices: Devices, tmp_path: Path, answer: Answer
 ) -> None:
     files = PHOTOS | {"docs/draft": "draft", "docs/old": "old"}
-    ana, anas, bens = await sync_pair(devices, tmp_path, shared, files)
+    ana, anas, bens = await sync_pair(devices, tmp_path, files)
     await ana.stop()
     (anas / "photos").rename(tmp_path / "bin")
     (anas / "docs/draft").rename(anas / "docs/final")
@@ -58,30 +55,29 @@ async def test_a_mass_deletion_holds_only_its_own_paths(
     await until(lambda: (bens / "docs/l").exists() and not (bens / "docs/old").exists())
     assert all((bens / path).exists() for path in PHOTOS)
 
-    await ana.sync.answer(shared, answer, question=question.id)
+    await ana.sync.answer(SHARE, answer, question=question.id)
     await ana.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
     paths = [folder / path for folder in (anas, bens) for path in PHOTOS]
     await until(lambda: {path.exists() for path in paths} == {answer == "restore"})
-    await fails("no-question", ana.sync.answer(shared, answer))
+    await fails("no-question", ana.sync.answer(SHARE, answer))
 
 
-@pytest.mark.parametrize("shared", ["boats", "boats/work"])
 async def test_an_answer_about_secrets_covers_only_the_paths_that_were_shown(
-    devices: Devices, tmp_path: Path, shared: str
+    devices: Devices, tmp_path: Path
 ) -> None:
-    ana, anas, bens = await sync_pair(devices, tmp_path, shared, {"a/readme": "a", "b/readme": "b"})
+    ana, anas, bens = await sync_pair(devices, tmp_path, {"a/readme": "a", "b/readme": "b"})
     write(anas, {"a/id_rsa": "for tests"})
     outdated = await ana.until_asked("secrets", 1)
     write(anas, id_rsa="for tests")
     await ana.until_asked("secrets", 2)
-    await fails("no-question", ana.sync.answer(shared, "share", question=outdated.id))
-    await ana.sync.answer(shared, "share")
+    await fails("no-question", ana.sync.answer(SHARE, "share", question=outdated.id))
+    await ana.sync.answer(SHARE, "share")
     for path in ("a/id_rsa", "id_rsa"):
         await arrives(bens / path, "for tests")
 
     write(anas, {"b/id_rsa": "private", "id_dsa": "private"})
     await ana.until_asked("secrets", 2)
-    await ana.sync.answer(shared, "ignore")
+    await ana.sync.answer(SHARE, "ignore")
     write(anas, {"b/last": "last"})
     await arrives(bens / "b/last", "last")
     await ana.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
@@ -89,11 +85,11 @@ async def test_an_answer_about_secrets_covers_only_the_paths_that_were_shown(
 
 
 async def test_an_answer_leaves_a_pinned_version_alone(devices: Devices, tmp_path: Path) -> None:
-    ana, anas, bens = await sync_pair(devices, tmp_path, "boats", {"plan/text": "first", "app/code": "code"})
+    ana, anas, bens = await sync_pair(devices, tmp_path, {"plan/text": "first", "app/code": "code"})
     write(bens, {"plan/text": "second"})
     await arrives(anas / "plan/text", "second")
-    await ana.get("boats/plan@1", anas, replace=True)
+    await ana.get("boats/work@1", anas, replace=True)
     write(anas, {"app/id_rsa": "private"})
     await ana.until_asked("secrets", 1)
-    await ana.sync.answer("boats", "ignore")
-    await ana.until_skipped("plan", "pinned")
+    await ana.sync.answer(SHARE, "ignore")
+    await ana.until_skipped("work", "pinned")

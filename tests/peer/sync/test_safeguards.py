@@ -50,22 +50,22 @@ async def test_a_local_deletion_is_remembered_across_a_restart(devices: Devices,
     assert await ana.file_paths("boats/campaign") == ["brief", "other"]
 
 
-@pytest.mark.parametrize("mode", ["two-way", "receive-only"])
 @pytest.mark.parametrize(
-    ("target", "folder", "working_copy"),
+    ("target", "folder", "working_copy", "mode"),
     [
-        ("boats/campaign", "Work", "Work"),
-        ("boats/campaign", "campaign", "campaign"),
-        ("boats", "Boats", "Boats/campaign"),
+        ("boats/campaign", "Work", "Work", "two-way"),
+        ("boats/campaign", "Work", "Work", "receive-only"),
+        ("boats/campaign", "campaign", "campaign", "two-way"),
+        ("boats", "Boats", "Boats/campaign", "receive-only"),
     ],
 )
-@pytest.mark.ci_cases("boats/campaign-Work-Work-two-way", "boats-Boats-Boats/campaign-two-way")
+@pytest.mark.ci_cases("boats/campaign-Work-Work-two-way", "boats-Boats-Boats/campaign-receive-only")
 async def test_a_deleted_working_copy_names_the_command_that_syncs_it_again(
     devices: Devices, tmp_path: Path, mode: SyncMode, target: str, folder: str, working_copy: str
 ) -> None:
     ana, ben = await devices.add("ana"), await devices.add("ben")
     anas, bens = write(tmp_path / "anas", brief="first"), tmp_path / working_copy
-    await ana.share(anas, name="campaign")  # The deletion of a restricted share stays local in every folder.
+    await ana.share(anas, name="campaign")
     await ana.sync.add("boats/campaign", anas)
     await ben.sync.add(target, tmp_path / folder, mode=mode, busy_timeout_seconds=0.01)
     await arrives(bens / "brief", "first")
@@ -247,7 +247,9 @@ async def test_repeating_sync_add_does_not_publish_excluded_files(devices: Devic
 async def test_moving_a_folder_does_not_publish_excluded_files(
     devices: Devices, tmp_path: Path, before: str, after: str, removes: bool
 ) -> None:
-    ana, old = await devices.add("ana"), write(tmp_path / "old/campaign", brief="brief", salaries="private")
+    ana, old = await devices.add("ana"), write(tmp_path / "old/campaign", brief="brief")
+    await ana.share(old)
+    write(old, salaries="private")
     anchored = {"boats": "/campaign/salaries", "boats/campaign": "/salaries"}
     await ana.sync.add(before, old.parent if before == "boats" else old, exclude=[anchored[before]])
     await ana.until_sync(lambda report: report.present == 1)
@@ -258,6 +260,7 @@ async def test_moving_a_folder_does_not_publish_excluded_files(
         await ana.restart()
 
     assert (await ana.sync.add(after, path)).exclude == (anchored[after],)
+    await ana.sync.add("boats/campaign", moved / "campaign", mode="two-way")
     write(moved / "campaign", last="last")
     paths = await eventually(lambda: ana.file_paths("boats/campaign"), lambda paths: "last" in paths)
     assert paths == ["brief", "last"]

@@ -64,7 +64,7 @@ async def test_both_ends_of_an_unfinished_transfer_name_each_other(
 ) -> None:
     ana, ben = await devices.add("ana"), await devices.add("ben")
     work = write(tmp_path / "anas/work", plan="monday")
-    await ana.sync.add(f"boats{name}", f"{tmp_path}/anas{name}")
+    await ana.sync.add("boats/work", work)
     alone = await ana.until_sync(lambda report: report.only_copies == ["work"])
     assert not alone.waiting_for
     await ben.sync.add(f"boats{name}", f"{tmp_path}/bens{name}")

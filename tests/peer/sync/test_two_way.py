@@ -265,25 +265,6 @@ async def test_a_mirror_is_not_asked_to_resolve_the_conflicts_of_the_group(
     assert report.conflicts == []
 
 
-async def test_a_group_folder_publishes_and_renames_top_level_entries(
-    devices: Devices, tmp_path: Path
-) -> None:
-    ana, ben = await devices.add("ana"), await devices.add("ben")
-    anas, bens = tmp_path / "anas", tmp_path / "bens"
-    await ana.sync.add("boats", anas)
-    await ben.sync.add("boats", bens)
-    write(bens, {"note.txt": "ben's", "trip/photo": "photo", ".hidden": "x", "download.part": "x"})
-    await arrives(anas / "note.txt", "ben's")
-    await arrives(anas / "trip/photo", "photo")
-    write(anas, {"note.txt": "ana's"})
-    await arrives(bens / "note.txt", "ana's")
-
-    (bens / "trip").rename(bens / "journey")
-    await arrives(anas / "journey/photo", "photo")
-    assert {share.name for share in await ana.ls("boats")} == {"note.txt", "journey"}
-    assert {name for name in names(anas) if not name.startswith(".")} == {"note.txt", "journey"}
-
-
 async def test_a_server_syncs_one_share_and_runs_its_hook_only_for_that(
     devices: Devices, tmp_path: Path
 ) -> None:
@@ -356,29 +337,6 @@ async def test_a_pending_version_is_sent_under_the_new_name_of_its_share(
     await arrives(pair.anas / "brief.txt", "ben's")
 
 
-async def test_renaming_a_share_does_not_publish_excluded_files(devices: Devices, tmp_path: Path) -> None:
-    mal, vic, vics = await devices.add("mal"), await devices.add("vic"), tmp_path / "vics"
-    await mal.sync.add("boats/project", write(tmp_path / "mals", readme="hello"))
-    await vic.sync.add("boats", vics, exclude=["project/private"])
-    await arrives(vics / "project/readme", "hello")
-    write(vics / "project/private", diary="vic's")
-    await mal.mv("boats/project", "renamed")
-    await vic.until_skipped("renamed", "rename-blocked")
-    assert await mal.file_paths("boats/renamed") == ["readme"]
-
-
-async def test_a_save_through_a_backup_name_does_not_rename_the_share(
-    devices: Devices, tmp_path: Path
-) -> None:
-    ana, anas = await devices.add("ana", timings=fast(settle_seconds=3)), tmp_path / "anas"
-    await ana.share(write(anas, {"report.doc": "first"}) / "report.doc")
-    await ana.sync.add("boats", anas)
-    (anas / "report.doc").rename(anas / "report.bak")
-    await asyncio.sleep(0.5)  # The watcher reports the rename on its own.
-    write(anas, {"report.doc": "second"})
-    await eventually(lambda: ana.log("boats/report.doc"), lambda versions: len(versions) == 2)
-
-
 async def test_a_link_in_place_of_a_directory_deletes_nothing(pair: Pair, tmp_path: Path) -> None:
     (pair.bens / "photos").rename(tmp_path / "other-disk")
     (pair.bens / "photos").symlink_to(tmp_path / "other-disk")
@@ -390,14 +348,12 @@ async def test_a_link_in_place_of_a_directory_deletes_nothing(pair: Pair, tmp_pa
     assert (pair.bens / "photos").is_symlink() and names(pair.anas / "photos") == {"a.jpg", "b.jpg"}
 
 
-async def test_a_secret_at_the_top_of_a_group_folder_is_reported_only_to_its_owner(
-    devices: Devices, tmp_path: Path
-) -> None:
+async def test_a_secret_is_reported_only_to_its_owner(devices: Devices, tmp_path: Path) -> None:
     ana = await devices.add("ana")
     anas = write(
         tmp_path / "anas", {"passwords.kdbx": "secret", "project/.env": "A=1", "project/readme": "hello"}
     )
-    await ana.sync.add("boats", anas)
+    await ana.sync.add("boats/project", anas)
     await ana.until_asked("secrets", 2)
     await ana.until_sync(lambda report: report.present == 1)
     assert (await ana.rollout("boats/project", wait=True, timeout_seconds=30)).done == 1
@@ -478,19 +434,6 @@ async def test_a_member_cannot_block_a_folder_with_the_files_of_an_operator(
         await mal.publish("notes", Manifest.of("folder", empty))
         await until((notes / "operator.pem").exists, what="the certificate arrives")
         assert names(notes) == {"operator.pem"}
-
-
-@pytest.mark.parametrize("name", ["taxes.tmp", "$RECYCLE.BIN"])
-async def test_a_share_cannot_take_a_name_that_a_group_folder_ignores(
-    devices: Devices, tmp_path: Path, name: str
-) -> None:
-    ana, mal = await devices.add("ana"), await devices.add("mal")
-    private = write(tmp_path / "anas" / name, secret="1")
-    await mal.share(write(tmp_path / "bait", bait="2"), name=name)
-    await ana.sync.add("boats", private.parent)
-    report = await ana.until_sync(lambda report: report.skipped or (private / "bait").exists())
-    assert [(skipped.name, skipped.code) for skipped in report.skipped] == [(name, "unsafe-path")]
-    assert names(private) == {"secret"}
 
 
 async def test_the_group_can_remove_its_file_from_a_folder_that_seems_to_hold_keys(pair: Pair) -> None:

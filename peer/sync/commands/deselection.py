@@ -1,0 +1,67 @@
+"""Removes the files that the user has deselected from this device."""
+
+from __future__ import annotations
+
+import time
+from dataclasses import dataclass
+
+from msgspec.structs import replace
+
+from cluster.api.tasks import finish_in_thread
+from peer.home.records import FolderConfig
+from peer.storage.atomic import Tree
+from peer.storage.index import ContentScope, TrashRow
+from peer.storage.plan import Policy, Selector, make_plan
+from peer.storage.store import Store
+from peer.storage.trash import Trash
+from peer.storage.update import DiskInspector, Updater
+from peer.sync import errors
+from peer.sync.private_paths import ignores_of
+from peer.sync.scan.scanner import Scanner
+from peer.sync.state import metadata
+from peer.sync.state.copies import LiveCopy
+from trimaran.errors import ConflictError
+
+
+@dataclass(eq=False)
+class Deselection:
+    _store: Store
+    _trash: Trash
+    _scanner: Scanner
+
+    async def trash_unchanged(
+        self, live: LiveCopy, folder: FolderConfig, selector: Selector
+    ) -> list[TrashRow]:
+        """Move the files that match `selector` and have no local changes to the trash, and return their entries.
+
+        The entries are not served, and edited files keep their merge base. Raises
+        `TrimaranError` and `OSError`.
+        """
+        copy, store = live.copy, self._store
+
+        def run() -> list[TrashRow]:
+            if metadata.is_disk_unavailable(copy, folder):
+                raise errors.folder_missing(copy)
+            live.recover(store)
+            rows = store.index.rows(copy)
+            copy.is_complete = False
+            with Tree(copy.folder) as tree, self._trash.changing(copy.folder):
+                look = DiskInspector(tree, copy, rows, store, lambda _: None, reads_all=False)
+                plan = make_plan({}, rows, look, Policy.MERGE, selector)
+                rows = {path: replace(row, scope=ContentScope.LOCAL) for path, row in rows.items()}
+                plan.deleted_rows.clear()
+                metadata.prepare(copy, folder)  # A device that has only published has no trash yet.
+                updater = Updater(
+                    copy, rows, store, None, time.time(), Policy.MERGE, protects_idle_databases=True
+                )
+                with ignores_of(copy, folder).protecting(rows):
+                    outcome = updater.apply_plan(plan, lambda _: False)
+            store.index.apply_row_changes(copy, outcome.rows, saves_copy=True)
+            for path, issue in outcome.issues.items():
+                raise ConflictError(f"{path}: {issue.message}", code=issue.code)
+            return outcome.trashed
+
+        async with live.lock:
+            trashed = await finish_in_thread(run)
+        await self._scanner.scan(live)
+        return trashed
