@@ -57,7 +57,7 @@ def removed_view(
 ) -> RemovedView:
     """Return the view of a removed file. `key` is the row's key: the revision of the removal."""
     retained_until_ms = row.removed_ms + limits.REMOVED_RETENTION_MS
-    head, stamps = row.versions[-1], (version.lineage.stamp for version in row.versions)
+    head = row.versions[-1]
     return RemovedView(
         name=row.name,
         file_id=row.file_id,
@@ -70,9 +70,6 @@ def removed_view(
         expired=retained_until_ms < now_ms,
         purged=row.is_purged,
         removal=int(key),
-        is_automatic=row.is_automatic,
-        has_withdrawals=bool(head.withdrawn_revision),
-        skipped_stamps=[stamp for stamp in stamps if stamp not in head.lineage],
         replicas=[
             Device(**copy_counter.device_fields(peer_id))
             for peer_id in state.replicas_storing_removed(group, row)

@@ -129,24 +129,18 @@ class SetFileEditors(Command, Operation[FileResponse], tag="file.editors"):
 
 @Route("DELETE", "/v1/groups/{group}/files/{name}")
 class RemoveFile(Command, Operation[Done], tag="file.remove"):
-    """Remove a file from the group. Its owner and admins may do this.
-
-    A nonzero `parent_id` makes the removal automatic, which two-way group folders apply to their files. It must be the
-    `version_id` of the current version, and the file's `editors` must be `all`. Every member who may write can make an
-    automatic removal, and can undo one.
-    """
+    """Remove a file from the group. Its owner and admins may do this."""
 
     group: str
     name: str
     actor: str = ""
     at_ms: Milliseconds = 0
     token_expiry_ms: Milliseconds = 0
-    parent_id: Annotated[int | None, InRequest(ExpectedVersionId)] = None
 
 
 @Route("POST", "/v1/groups/{group}/removed/{name}")
 class RestoreFile(Command, Operation[FileResponse], tag="file.restore"):
-    """Restore a removed file with its history. Unless the removal was automatic, only admins may do this.
+    """Restore a removed file with its history. Only admins may do this.
 
     `file_id` selects among removed files with the same name. The default is the most recently removed file.
     """

@@ -138,14 +138,8 @@ async def reorganizing(world: World) -> Probe:
     async def probe() -> bool:
         if not await is_accepted(world.owner.list_files(GROUP)):
             return await is_accepted(ben.rename_file(GROUP, "open-0", "renamed"))  # The group was deleted.
-        first, second, third = [await open_share() for _ in range(3)]
-        await world.owner.remove_file(GROUP, third.name, parent_id=third.version_id)
-        (works,) = {
-            await is_accepted(ben.rename_file(GROUP, first.name, f"{first.name}-renamed")),
-            await is_accepted(ben.remove_file(GROUP, second.name, parent_id=second.version_id)),
-            await is_accepted(ben.send(c.RestoreFile(GROUP, third.name))),
-        }
-        return works
+        share = await open_share()
+        return await is_accepted(ben.rename_file(GROUP, share.name, f"{share.name}-renamed"))
 
     return probe
 

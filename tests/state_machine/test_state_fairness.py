@@ -149,26 +149,3 @@ def test_removals_by_admins_do_not_keep_members_from_removing_files(
     world.machine = copy_of(world.machine)
     removed = [isinstance(share_and_remove(world, "mem", number), Applied) for number in range(100, 120)]
     assert sum(removed) == 10
-
-
-def test_an_editor_cannot_purge_a_file_by_flooding_the_removed_files(
-    world: World, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def removal_by_editor(name: str) -> c.RemoveFile:
-        world.ok(publish(name, M0, "mem"))
-        head = world.ok(c.SetFileEditors("g", name, "all", "mem", 9))["file"]
-        return c.RemoveFile("g", name, "two", 9, 99, head["version_id"])
-
-    monkeypatch.setattr(limits, "REMOVED_VERSIONS_PER_GROUP_MAX", 4)
-    world.ok(removal_by_editor("first"))
-    for _ in range(5):
-        world.ok(publish("junk", M0, "two"))
-        world.ok(c.RemoveFile("g", "junk", "two", 9, 99))
-    world.ok(c.RestoreFile("g", "first", None, "mem", 9))
-
-    world.ok(removal_by_editor("first"))
-    world.ok(removal_by_editor("second"))
-    third = removal_by_editor("third")
-    assert world.no(third).error is Error.REMOVED_FILES_FULL
-    world.ok(c.PurgeFile("g", "second", "adm", 9))
-    world.ok(third)

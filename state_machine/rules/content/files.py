@@ -235,26 +235,16 @@ def _list_as_removed(state: State, draft: Draft, command: RemoveFile) -> None:
         command.actor,
         command.at_ms,
         holders=tuple(sorted(holders)),
-        is_automatic=bool(command.parent_id),
     )
     state.removed_files.put(group, str(draft.revision), removed)
     total, limit = state.removed_version_counts.get(group, 0), limits.REMOVED_VERSIONS_PER_GROUP_MAX
-    if _is_protected(removed) and total > limit // 2:
-        protected = filter(_is_protected, state.removed_files.rows(group).values())
-        if sum(len(row.versions) for row in protected) > limit // 2:
-            raise RuleError(Error.REMOVED_FILES_FULL, group=group)
     if total > limit:
         _evict_removed_files(state, group, total - limit)
 
 
-def _is_protected(row: RemovedFile) -> bool:
-    """Return whether a record must not be evicted, because that would let an editor purge another member's file."""
-    return row.is_automatic and not row.is_purged and row.removed_by != row.versions[-1].owner
-
-
 def _evict_removed_files(state: State, group: str, version_count: int) -> None:
     """Evict the oldest removed files of the user who removed the most, until `version_count` versions are freed."""
-    rows = {key: row for key, row in state.removed_files.rows(group).items() if not _is_protected(row)}
+    rows = state.removed_files.rows(group)
     counts: Counter[str] = Counter()
     for row in rows.values():
         counts[row.removed_by] += len(row.versions)
@@ -270,12 +260,7 @@ def remove_file(state: State, command: RemoveFile, draft: Draft) -> Any:
     group, name = command.group, command.name
     actor = require_trusted_member(state, group, command.actor)
     file = find_file(state, group, name)
-    if not command.parent_id:
-        require_owner_or_admin(name, file, command.actor, actor)
-    elif (file.revision, file.editors) != (command.parent_id, "all"):
-        raise RuleError(
-            Error.FILE_CHANGED, group=group, name=name, author=file.shared_by, version=file.number
-        )
+    require_owner_or_admin(name, file, command.actor, actor)
     reserve_revocations(state, group, command.actor, actor, len(state.history(group, name)))
 
     _list_as_removed(state, draft, command)

@@ -1,7 +1,4 @@
-"""Rules for soft-deleted files: an admin can restore a removed file, or purge it.
-
-Members can restore the files that a two-way folder has removed.
-"""
+"""Rules for soft-deleted files: an admin can restore a removed file, or purge it."""
 
 from __future__ import annotations
 
@@ -49,7 +46,7 @@ def record_holder(state: State, command: ChangeClaims, revision: int, *, is_held
 
 
 def _find(state: State, command: RestoreFile | PurgeFile) -> list[tuple[str, RemovedFile]]:
-    """Return (key, row) for the unpurged removed files that a command names and its actor may see, oldest first.
+    """Return (key, row) for the unpurged removed files that a command names, oldest first.
 
     Raises `RuleError` if none match.
     """
@@ -58,7 +55,6 @@ def _find(state: State, command: RestoreFile | PurgeFile) -> list[tuple[str, Rem
         (key, row)
         for key, row in state.removed_files.rows(group).items()
         if row.name == name and not row.is_purged and command.file_id in (None, row.file_id)
-        if may_see_removed(state, group, command.actor, key, row)
     ]
     if not found:
         raise RuleError(Error.REMOVED_FILE_NOT_FOUND, group=group, name=name)
@@ -72,10 +68,9 @@ def restore_file(state: State, command: RestoreFile, draft: Draft) -> Any:
     This does not require a replica, because any device may still have the content without announcing it.
     """
     group, name = command.group, command.name
+    require_admin(state, group, command.actor)
     actor = require_trusted_member(state, group, command.actor)
     key, row = _find(state, command)[-1]
-    if not row.is_automatic:
-        require_admin(state, group, command.actor)
     if state.files.get(group, name) is not None:
         raise RuleError(Error.REMOVED_FILE_NAME_TAKEN, group=group, name=name)
     files.check_file_count(state, group, command.actor, actor)
