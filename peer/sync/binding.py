@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -13,13 +14,11 @@ from cluster.api import types as t
 from cluster.api.tasks import finish_in_thread
 from peer.download.downloads import Downloads
 from peer.errors import is_transient, translated_errors
-from peer.home.records import Selection
 from peer.sharing.offers import Offers
 from peer.storage.index import ContentScope, RowChanges
 from peer.storage.plan import FOLDER_ROW, Selector
 from peer.storage.scanner import scan
 from peer.storage.store import Store
-from peer.sync.planning.planner import has_version
 from peer.sync.planning.situation import (
     Adopt,
     MergeVersions,
@@ -34,8 +33,8 @@ from peer.sync.private_paths import saved_scan_options
 from peer.sync.publish.divergent import DivergentVersions, reject_withdrawn_files
 from peer.sync.publish.hashing import Hashing, build_manifest
 from peer.sync.scan.scanner import Scanner
-from peer.sync.state import folder_settings
-from peer.sync.state.copies import LiveCopy, WorkingCopies
+from peer.sync.state import folder_settings, transitions
+from peer.sync.state.copies import LiveCopy, Transition, WorkingCopies
 from peer.tracker.agent import TrackerAgent
 from peer.tracker.group_view import position_of
 from trimaran.errors import ConflictError, TrimaranError, UnavailableError
@@ -62,26 +61,21 @@ class Binder:
             # If the share still exists, its folder creates a new working copy.
             await self._copies.forget(live)
             return
-        if step.name != copy.name:
-            renamed = replace(copy, name=step.name)
+        if head is not None and head.name != copy.name:
+            renamed = transitions.record_listing(copy, head, step.era)
             await asyncio.to_thread(folder_settings.carry_over, self._store.database, copy, renamed, folder)
             # The trackers reject requests under the old name, so start them again.
             live.failures.pop(Update, None)
             live.unavailable.clear()
             while live.searches:
                 live.searches.popitem()[1].cancel()
-        if step.is_removed and copy.staging:
+        if head is None:
             self._store.stagings.pop(str(copy.staging_path), None)  # Withdrawn content must not be reused.
-        if step.is_removed and copy.issues:
-            # They must not use up the group's limit. If the share is restored, the next update finds them again.
-            copy.is_complete, copy.issues = False, {}
-        if head is not None and copy.base is not None:
-            if head.editors != copy.base.editors:
+            live.apply(transitions.record_removal)
+        else:
+            if copy.base is not None and head.editors != copy.base.editors:
                 self._copies.retry_soon(live, Publish)
-            copy.base = head if has_version(copy, head) else replace(copy.base, editors=head.editors)
-        elif head is not None:
-            copy.bound_to = head
-        copy.name, copy.era, copy.is_removed = step.name, step.era, step.is_removed
+            live.apply(transitions.record_listing, head, step.era)
         self._copies.reindex(live)
         if live.is_saved:
             await self._copies.save(live)
@@ -146,7 +140,7 @@ class Binder:
                 continue
             if await asyncio.to_thread(manifest.has_content_of, own):
                 await self._offers.offer(copy.group, version, manifest)
-                await self._set_base(live, copy.share_id, version, updates, is_complete=True)
+                await self._commit(live, updates, partial(transitions.adopt, version=version))
                 return
         if unavailable is not None:
             raise unavailable
@@ -162,15 +156,14 @@ class Binder:
         with translated_errors():
             removed = await self._agent.client.list_removed(copy.group.name)
         if any(file.file_id == copy.share_id for file in removed.files):
-            copy.is_removed = True
+            live.apply(transitions.record_removal)
             await self._copies.save_or_forget(live)
         elif other is None:
             if base is None:  # A share without the lost one's history would leave its mirrors behind.
                 message = f"the trackers have lost {copy.label}; a device that has it must publish it again"
                 raise ConflictError(message, code="ahead")
             # The member who creates the share owns it, and servers may deploy it.
-            copy.is_restricted = base.editors != "all"
-            if copy.is_restricted and base.owner != self._agent.user:
+            if base.editors != "all" and base.owner != self._agent.user:
                 message = f"the trackers have lost {copy.label}; its owner must publish it again"
                 raise ConflictError(message, code="ahead")
             await self._divergent.merge(
@@ -178,30 +171,20 @@ class Binder:
             )
         elif base is not None and _continues(other, base):
             await self._copies.recover_rows(live)
-            await self._set_base(live, other.file_id, base, {}, is_complete=copy.is_complete)
+            await self._commit(live, {}, partial(transitions.continue_lost_share, share_id=other.file_id))
         else:
             await self._copies.recover_rows(live)
             await asyncio.to_thread(reject_withdrawn_files, index, copy)
             rows = await asyncio.to_thread(index.rows, copy)
             live.has_tried_adoption = True
-            await self._set_base(live, 0, None, dict.fromkeys(rows), is_complete=False)
+            await self._commit(live, dict.fromkeys(rows), transitions.unbind)
 
-    async def _set_base(
-        self,
-        live: LiveCopy,
-        share_id: int,
-        base: t.FileView | None,
-        rows: RowChanges,
-        *,
-        is_complete: bool,
-    ) -> None:
-        """Save a new share id and base together with the row updates."""
-        copy = live.copy
-        async with self._copies.changing_base(live):
-            copy.share_id, copy.base, copy.is_complete, live.is_saved = share_id, base, is_complete, True
-            await finish_in_thread(self._store.index.apply_row_changes, copy, rows, saves_copy=True)
+    async def _commit(self, live: LiveCopy, rows: RowChanges, transition: Transition[[]]) -> None:
+        """Save a transition together with row changes, and bring the scan and the offers up to date."""
+        async with self._copies.rebinding(live):
+            await finish_in_thread(live.commit, rows, transition)
         await self._scanner.scan(live)
-        await self._offers.refresh(copy.group, copy.share_id)
+        await self._offers.refresh(live.copy.group, live.copy.share_id)
 
     async def rebind(self, live: LiveCopy, situation: Situation, step: Rebind) -> None:
         await self.bind_to_share(live, situation.view.shares[step.share_id])
@@ -221,18 +204,20 @@ class Binder:
             manifest = await self._downloads.saved_manifest(head)
         if manifest is not None:
             await self._offers.offer(copy.group, head, manifest)
-        async with self._copies.changing_base(live):
-            copy.share_id, copy.name, copy.is_removed = head.file_id, head.name, False
-            copy.bound_to = head
-            copy.era = era
-            copy.is_pinned = copy.is_dismissed = live.has_tried_adoption = False
-            copy.base, scope = head, ContentScope.GROUP
-            if manifest is None:
-                copy.base, scope = None, ContentScope.LOCAL
-                copy.is_complete = copy.is_source = False
-                copy.selection, copy.issues = Selection(), {}
+        bind = partial(transitions.bind_to_share, head=head, era=era, has_content=manifest is not None)
+
+        def save() -> None:
+            with live.committing(None, bind) as bound:
+                self._store.index.reassign(
+                    bound, ContentScope.LOCAL if manifest is None else ContentScope.GROUP
+                )
+
+        async with self._copies.rebinding(live):
+            live.has_tried_adoption = False
             if live.is_saved:
-                await finish_in_thread(self._store.index.reassign, copy, scope)
+                await finish_in_thread(save)
+            else:
+                live.apply(bind)
         await self._copies.release(copy.group, previous_share_id)
         await self._offers.refresh(copy.group, head.file_id)
 

@@ -22,7 +22,9 @@ from peer.storage.plan import FOLDER_ROW, has_same_content
 from peer.storage.update import DiskInspector
 from peer.sync.planning import next_version
 from peer.sync.planning.moves import Moves, destination_of, detect_moves
-from peer.sync.state.local_state import Change, LocalState
+from peer.sync.state import transitions
+from peer.sync.state.copies import LiveCopy
+from peer.sync.state.local_state import Change
 
 _MOVED: Final = PathIssue("moved", "it was moved here, and the group's changes follow once that is published")
 
@@ -55,9 +57,7 @@ def awaiting_local_moves(
 
 
 def follow_remote_moves(
-    index: Index,
-    copy: WorkingCopy,
-    local: LocalState,
+    live: LiveCopy,
     rows: dict[str, Row],
     wanted: next_version.Tree,
     awaited: Mapping[str, bytes],
@@ -74,6 +74,7 @@ def follow_remote_moves(
     `is_protected`. An edited file gets its row at the new path, in the index and in `rows`. After a crash in between,
     the merge makes it a conflict copy. The caller must hold the working copy's lock.
     """
+    copy, local = live.copy, live.local
     # Directories have no size. Neither have empty files, which are all alike.
     moves = detect_moves(
         {
@@ -113,14 +114,13 @@ def follow_remote_moves(
                 with suppress(OSError):
                     emptied = sources.at(path)
                     os.rmdir(emptied.name, dir_fd=emptied.folder)
-    _save_ahead_of_base(index, copy, moved_rows | dict.fromkeys(vacated))
+    _save_ahead_of_base(live, moved_rows | dict.fromkeys(vacated))
     rows |= moved_rows
     return followed
 
 
 def drop_superseded_files(
-    index: Index,
-    copy: WorkingCopy,
+    live: LiveCopy,
     rows: dict[str, Row],
     wanted: next_version.Tree,
     look: DiskInspector,
@@ -147,16 +147,14 @@ def drop_superseded_files(
                 superseded[path] = rows[original]
                 if found is None:
                     vacated.add(original)
-    _save_ahead_of_base(index, copy, superseded | dict.fromkeys(vacated))
+    _save_ahead_of_base(live, superseded | dict.fromkeys(vacated))
     rows |= superseded
     for path in vacated:
         del rows[path]
     return list(superseded)
 
 
-def _save_ahead_of_base(index: Index, copy: WorkingCopy, changes: RowChanges) -> None:
+def _save_ahead_of_base(live: LiveCopy, changes: RowChanges) -> None:
     if changes:
         # If the update ends here and the move is undone, the next plan must see both paths, and no local deletion.
-        if copy.outstanding is not None:
-            copy.outstanding |= set(changes)
-        index.apply_row_changes(copy, changes, saves_copy=True)
+        live.commit(changes, transitions.add_outstanding, changes.keys())

@@ -38,6 +38,7 @@ from peer.sync.planning.planner import (
 )
 from peer.sync.receive.check import FINAL_CODES
 from peer.sync.receive.manifest_search import ManifestSearch
+from peer.sync.state import transitions
 from peer.sync.state.copies import LiveCopy, WorkingCopies
 from peer.tracker.agent import TrackerAgent
 from peer.tracker.group_view import GroupView, position_of
@@ -367,7 +368,7 @@ class Reconciler:
             self._step_succeeded(live, step)
         finally:
             # The working copy has left a path, a share or its folder, which may now need a new working copy.
-            if before != (copy.path, copy.share_id, copy.has_own_name):
+            if before != (live.copy.path, live.copy.share_id, live.copy.has_own_name):
                 self._copies.on_vacated(copy.group, *before[:2])
 
     def _step_ended(self, live: LiveCopy) -> None:
@@ -398,7 +399,7 @@ class Reconciler:
             if live.failures[type(step)].retry_at < math.inf and copy.request is step.request:
                 return
             if isinstance(step, s.Share) and not step.request.is_queued:
-                copy.request = None
+                live.apply(transitions.end_request)
             # Drop the traceback, because its frames can keep a large plan in memory.
             live.finish_request(error.with_traceback(None))
 

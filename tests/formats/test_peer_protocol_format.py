@@ -51,7 +51,8 @@ def responses(folder: Path) -> dict[str, bytes]:
         rows[f"plans/{entry.path}"] = Row(entry.file_hash, Signature.from_stat(path.stat()))
     with open_store(folder / "home", copy) as store:
         store.save_manifest(manifest)
-        store.index.apply_row_changes(copy, rows, saves_copy=True)
+        store.database.put_copy(copy)
+        store.index.apply_row_changes(copy, rows)
         store.index.chunks.put_chunk_lists(GROUP, [chunks_of(LARGE_FILE)])
         piece = read_piece(store, (GROUP, manifest.id), 0, [(0, 11)], compresses=False)
         return {

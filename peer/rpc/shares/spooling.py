@@ -93,12 +93,12 @@ async def save_into(
     Missing directories are created. An existing file goes to the trash. No symbolic link is followed.
     Raises `TrimaranError` and `OSError`.
     """
-    copy = live.copy
-    await _check_new_path(host, copy, path)
+    await _check_new_path(host, live.copy, path)
     # The spool is in the metadata directory, so that a partial upload is never published.
     folder = live.synced_folder
     async with live.lock:
-        await asyncio.to_thread(metadata.prepare, copy, folder)
+        await asyncio.to_thread(metadata.prepare, live, folder)
+    copy = live.copy
     await asyncio.to_thread(make_trash, copy.storage_root)
     spooled = await _spool(
         copy.folder / copy.metadata, copy.group.name, Path(path).name, size_bytes, content, 0o666

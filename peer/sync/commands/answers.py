@@ -13,7 +13,7 @@ from peer.storage.ignores import WITHHELD
 from peer.storage.store import Store
 from peer.sync.commands.folders import Folders
 from peer.sync.private_paths import ignores_of
-from peer.sync.state import folder_settings
+from peer.sync.state import folder_settings, transitions
 from peer.sync.state.copies import HeldPaths, LiveCopy, WorkingCopies
 from trimaran.reports import Answer
 from trimaran.values import exact_pattern
@@ -40,7 +40,7 @@ class Answers:
                 await asyncio.to_thread(ignores_of(copy, folder).release, paths)
                 paths = [path for path in paths if issues[path] != WITHHELD]
             if answer == "delete":
-                copy.mass_deletion = copy.mass_deletion | dict.fromkeys(paths, True)
+                live.apply(transitions.set_mass_deletion, copy.mass_deletion | dict.fromkeys(paths, True))
                 await self._copies.save(live)
             elif answer == "restore":
                 await self._restore(live, paths)
@@ -59,8 +59,7 @@ class Answers:
         async with self._copies.suspended(live):
             await self._copies.recover_rows(live)
             async with live.lock:
-                live.copy.is_complete = False
-                await finish_in_thread(self._store.index.apply_row_changes, live.copy, rows, saves_copy=True)
+                await finish_in_thread(live.commit, rows, transitions.recheck)
 
 
 def _with_paths(settings: FolderConfig, option: str, paths: list[str]) -> FolderConfig:

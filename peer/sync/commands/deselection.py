@@ -18,7 +18,7 @@ from peer.storage.update import DiskInspector, Updater
 from peer.sync import errors
 from peer.sync.private_paths import ignores_of
 from peer.sync.scan.scanner import Scanner
-from peer.sync.state import metadata
+from peer.sync.state import metadata, transitions
 from peer.sync.state.copies import LiveCopy
 from trimaran.errors import ConflictError
 
@@ -37,26 +37,26 @@ class Deselection:
         The entries are not served, and edited files keep their merge base. Raises
         `TrimaranError` and `OSError`.
         """
-        copy, store = live.copy, self._store
+        store = self._store
 
         def run() -> list[TrashRow]:
-            if metadata.is_disk_unavailable(copy, folder):
-                raise errors.folder_missing(copy)
-            live.recover(store)
-            rows = store.index.rows(copy)
-            copy.is_complete = False
-            with Tree(copy.folder) as tree, self._trash.changing(copy.folder):
-                look = DiskInspector(tree, copy, rows, store, lambda _: None, reads_all=False)
+            if metadata.is_disk_unavailable(live.copy, folder):
+                raise errors.folder_missing(live.copy)
+            live.recover()
+            rows = store.index.rows(live.copy)
+            live.apply(transitions.recheck)
+            with Tree(live.copy.folder) as tree, self._trash.changing(live.copy.folder):
+                look = DiskInspector(tree, live.copy, rows, store, lambda _: None, reads_all=False)
                 plan = make_plan({}, rows, look, Policy.MERGE, selector)
                 rows = {path: replace(row, scope=ContentScope.LOCAL) for path, row in rows.items()}
                 plan.deleted_rows.clear()
-                metadata.prepare(copy, folder)  # A device that has only published has no trash yet.
+                metadata.prepare(live, folder)  # A device that has only published has no trash yet.
                 updater = Updater(
-                    copy, rows, store, None, time.time(), Policy.MERGE, protects_idle_databases=True
+                    live.copy, rows, store, None, time.time(), Policy.MERGE, protects_idle_databases=True
                 )
-                with ignores_of(copy, folder).protecting(rows):
+                with ignores_of(live.copy, folder).protecting(rows):
                     outcome = updater.apply_plan(plan, lambda _: False)
-            store.index.apply_row_changes(copy, outcome.rows, saves_copy=True)
+            live.commit(outcome.rows, transitions.recheck)
             for path, issue in outcome.issues.items():
                 raise ConflictError(f"{path}: {issue.message}", code=issue.code)
             return outcome.trashed

@@ -30,7 +30,7 @@ from peer.sync.exec_hooks.hook_process import check_command
 from peer.sync.exec_hooks.hooks import Hooks
 from peer.sync.planning.situation import Confirm, RunHook
 from peer.sync.scan.scanner import Scanner
-from peer.sync.state import folder_settings, metadata, relocation
+from peer.sync.state import folder_settings, metadata, relocation, transitions
 from peer.sync.state.copies import LiveCopy, WorkingCopies
 from peer.sync.state.local_state import LocalState
 from peer.sync.top_level.discovery import TopLevel
@@ -244,7 +244,7 @@ class Folders:
             is_wanted = not folder.name or live.name == folder.name
             # A folder keeps its renamed share. If it only receives, the owner decides which share may follow.
             is_wanted |= not is_new and folder.receives and copy.synced_as == folder.name
-            copy.synced_as = folder.name if is_wanted else ""
+            live.apply(transitions.join_folder, folder.name if is_wanted else "")
             # A record is obsolete in three cases: its share was deleted and this folder would publish it
             # anew, it is a download of another share, or none of its files is left and this folder can
             # download them again.
@@ -252,7 +252,7 @@ class Folders:
             is_obsolete |= not is_wanted and not copy.is_source
             if not is_obsolete and is_wanted and folder.receives and copy.base is not None:
                 is_obsolete = not await asyncio.to_thread(self._has_any_path, copy)
-            if is_obsolete and not (live.has_unfinished_download or copy.request or copy.pending):
+            if is_obsolete and not (live.has_unfinished_download or live.copy.request or live.copy.pending):
                 async with copies.suspended(live):
                     await copies.forget(live)
             elif live.is_saved and folder.name:
@@ -267,18 +267,19 @@ class Folders:
         async with self._copies.suspended(live):
             failure = live.failures.get(Confirm)
             if folder == previous and failure and failure.status and failure.status.code == "maybe-withdrawn":
-                live.copy.pending = None  # The status has told the user to review the files first.
+                live.apply(
+                    transitions.abandon_publish
+                )  # The status has told the user to review the files first.
             live.failures.clear()
             if folder.allow_mass_deletion or not folder.publishes:
-                live.copy.mass_deletion = {}
+                live.apply(transitions.set_mass_deletion, {})
             if live.is_saved:
                 live.local = LocalState()  # What counts as a change depends on the options.
                 self._scanner.schedule(live, [live.copy.top])
             if folder.check and live.copy.staging and live.copy.metadata_place == "inside":
                 await self._copies.discard_download(live)
             if live.copy.is_pinned or live.copy.issues:
-                live.copy.is_pinned = False
-                live.copy.is_complete &= not live.copy.issues
+                live.apply(transitions.start_afresh)
                 await self._copies.save(live)
 
     async def remove(self, folder: FolderConfig) -> None:
@@ -393,7 +394,7 @@ class Folders:
         """Move a folder whose working copies are suspended and locked."""
         if not moved.link:
             await self._move_directory(folder, moved.path)
-        records = {live: relocation.at_new_path(live.copy, folder, moved.path) for live in members}
+        records = {live: transitions.move_with_folder(live.copy, folder.path, moved.path) for live in members}
 
         def save() -> FolderConfig:
             _prepare_directory(moved, {copy.path for copy in records.values() if copy.base})
@@ -419,7 +420,7 @@ class Folders:
                 hint="Repeat the command when the disk works.",
             ) from error
         for live, copy in records.items():
-            live.copy = copy
+            live.apply(transitions.move_with_folder, folder.path, moved.path)
             live.failures.clear()
             if live.is_saved or not copy.share_id:
                 live.local = LocalState()

@@ -34,6 +34,7 @@ from peer.sync import errors
 from peer.sync.binding import Binder
 from peer.sync.planning.situation import Confirm, Failure, Get, Status, Step, Update
 from peer.sync.receive.job import UpdateResult
+from peer.sync.state import transitions
 from peer.sync.state.copies import LiveCopy, WorkingCopies, result_of_request
 from peer.sync.top_level.renames import Renames
 from peer.tracker.agent import TrackerAgent
@@ -113,7 +114,7 @@ class Gets:
             await asyncio.sleep(PROGRESS_SECONDS)
 
         if options.down_bytes_per_second is not None:
-            live.copy.bytes_per_second_max = options.down_bytes_per_second
+            live.apply(transitions.limit_download, options.down_bytes_per_second)
             if live.download is not None:
                 live.download.set_limit(options.down_bytes_per_second)
                 self._tasks.start(self._copies.save_if_possible(live))
@@ -121,7 +122,7 @@ class Gets:
         is_running = isinstance(live.step, Get) and live.step.version_id == version.version_id
         if not (isinstance(current_request, GetRequest) and is_running and _serves(current_request, request)):
             # A download that was started with --replace is not resumed with that permission by a plain `get`.
-            live.copy.request = request
+            live.apply(transitions.set_request, request)
         self._set_paused(live, is_paused=False)
         self._copies.retry_soon(live, Confirm)
         outcome = live.expect_outcome()
@@ -163,11 +164,11 @@ class Gets:
 
     async def stop_download(self, live: LiveCopy, *, discards: bool) -> bool:
         """Pause a download, or with `discards` delete its data. Return False if it was complete first."""
-        copy, step, base = live.copy, live.step, live.copy.base
+        step, base = live.step, live.copy.base
         async with self._copies.suspended(live):
             # An automatic update that was still queued leaves no trace once it is cancelled, but counts as
             # unfinished.
-            was_cut_off = isinstance(step, Update) and (copy.base is base or not copy.is_complete)
+            was_cut_off = isinstance(step, Update) and (live.copy.base is base or not live.copy.is_complete)
             if not (live.has_unfinished_download or was_cut_off):
                 return False
             if discards:
@@ -175,16 +176,16 @@ class Gets:
             else:
                 self._set_paused(live, is_paused=True)
                 await self._copies.save_if_possible(live)
-                live.finish_request(errors.paused(copy))
+                live.finish_request(errors.paused(live.copy))
         return True
 
     async def _discard(self, live: LiveCopy, step: Step | None) -> None:
         """Cancel the download of a suspended working copy. `step` was running until then."""
         copy = live.copy
         if isinstance(copy.request, GetRequest):
-            copy.request = None
+            live.apply(transitions.end_request)
         if live.synced_folder is not None:
-            copy.is_dismissed = copy.base is None
+            live.apply(transitions.dismiss_download)
             # A synced folder must not start the same download again at once.
             if isinstance(step, Update):
                 status = Status(SyncState.WAITING, "cancelled", "its download was cancelled")
@@ -254,15 +255,14 @@ class Gets:
             # Reuse a working copy whose share no longer exists, if the new share has the same name.
             if live.head is None and live.copy.name == version.name and live.copy.pending is None:
                 async with copies.suspended(live):
-                    live.copy.request = None
+                    live.apply(transitions.end_request)
                     await self._binder.bind_to_share(live, version)
                 return live
         return copies.create(group, version.name, target, version)
 
     def _set_paused(self, live: LiveCopy, *, is_paused: bool) -> None:
         """Pause a download or let it run. Either way, its earlier failures no longer explain its status."""
-        live.copy.is_paused = is_paused
-        live.copy.is_dismissed &= is_paused
+        live.apply(transitions.pause_download if is_paused else transitions.resume_download)
         live.failures.pop(Get, None)
         live.failures.pop(Update, None)
         self._copies.mark_dirty(live)
@@ -308,14 +308,14 @@ class Gets:
 
     async def _give_up(self, live: LiveCopy, progress: Progress) -> None:
         """Fail the waiting commands because no peer is sending. A download that has begun stays resumable."""
-        copy, reason = live.copy, progress.message or NO_PEER_ONLINE
+        reason = progress.message or NO_PEER_ONLINE
         step = live.step or (failure.step if (failure := live.failures.get(Get)) else None)
         async with self._copies.suspended(live):
-            if not isinstance(copy.request, GetRequest):
+            if not isinstance(live.copy.request, GetRequest):
                 return
-            error = errors.gave_up(copy, reason)
-            if not copy.staging:
-                copy.request = None
+            error = errors.gave_up(live.copy, reason)
+            if not live.copy.staging:
+                live.apply(transitions.end_request)
                 await self._copies.save_or_forget(live)
             elif step is not None:
                 live.failures[Get] = Failure(
@@ -328,9 +328,9 @@ class Gets:
         async with self._copies.suspended(live):
             if isinstance(live.copy.request, GetRequest) and len(live.listeners) == 1:
                 if live.copy.staging:
-                    live.copy.is_paused = True
+                    live.apply(transitions.pause_download)
                 else:
-                    live.copy.request = None
+                    live.apply(transitions.end_request)
                 with suppress(OSError):
                     await self._copies.save_or_forget(live)
 

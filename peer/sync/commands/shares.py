@@ -23,6 +23,7 @@ from peer.storage.trash import location
 from peer.sync.commands.folders import Folders
 from peer.sync.planning.situation import Confirm, Publish, Resend, Share
 from peer.sync.publish.share import SharePublisher
+from peer.sync.state import transitions
 from peer.sync.state.copies import LiveCopy, WorkingCopies, result_of_request
 from peer.sync.top_level.renames import Renames
 from peer.tracker.agent import TrackerAgent
@@ -149,7 +150,7 @@ class Shares:
         found = [live for live in copies.at(str(path)) if live.copy.group == group and live.name == name]
         if not found:
             live = copies.create(group, name, path)
-            live.copy.has_own_name = path.name != name
+            live.apply(transitions.share_as, name)
             return live
         # Prefer a working copy whose share has not been deleted.
         live = min(found, key=lambda live: live.copy.is_removed)
@@ -201,14 +202,14 @@ class Shares:
         try:
             result: ShareResult = result_of_request(live, outcome)
         except TrimaranError:
-            live.copy.request = earlier
+            live.apply(transitions.set_request, earlier)
             raise
         return result
 
     async def _set_request(self, live: LiveCopy, request: ShareRequest | None) -> None:
         """Replace a working copy's request, and stop a running publish, whose options may be outdated."""
         async with self._copies.suspended(live, cancels=isinstance(live.step, Share | Publish)):
-            live.copy.request = request
+            live.apply(transitions.set_request, request)
         if live.outcome is not None:
             live.outcome.cancel()
         live.failures.pop(Share, None)

@@ -28,7 +28,7 @@ class Hooks:
     _home: Home
     _lock: KeyedLocks = field(default_factory=KeyedLocks)
     # The working copies whose hook is executing, as opposed to waiting for its turn.
-    running: set[WorkingCopy] = field(default_factory=set)
+    running: set[int] = field(default_factory=set)  # The ids of the working copies.
     # The run that each state file recorded when this daemon first used it, which is an earlier daemon's
     # last run.
     _inherited: dict[Path, hook_process.Run] = field(default_factory=dict)
@@ -47,11 +47,11 @@ class Hooks:
             if (inherited.mark, inherited.exit_code) == (mark, 0):
                 self._inherited[file] = hook_process.Run()
                 return ""
-            self.running.add(copy)
+            self.running.add(copy.id)
             try:
                 return await self._execute(file, mark, folder.command, folder, copy, copy.base, copy.path)
             finally:
-                self.running.discard(copy)
+                self.running.discard(copy.id)
 
     async def check(self, folder: FolderConfig, copy: WorkingCopy, version: t.FileView, path: Path) -> str:
         """Run a folder's check on the copy of a version at `path`. Return why it failed, or "" if it did not.

@@ -156,8 +156,8 @@ class Failure(Struct, frozen=True):
 class Situation(Struct, frozen=True, kw_only=True):
     """Everything that decides what happens to one working copy.
 
-    This is not a snapshot: `copy` and `view` are the live objects, so `head` and `history` can change whenever a step
-    awaits. `folder.name` is the share that the folder syncs, and is empty for a group folder.
+    `copy` and `disk` are snapshots. `view` is not, so `head` and `history` can change whenever a step awaits.
+    `folder.name` is the share that the folder syncs, and is empty for a group folder.
     """
 
     copy: WorkingCopy

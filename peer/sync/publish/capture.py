@@ -9,8 +9,6 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
-from msgspec.structs import replace
-
 from cluster.api.batching import batched
 from cluster.api.tasks import TaskSet
 from peer.home.records import WorkingCopy
@@ -48,8 +46,7 @@ class Capturer:
 
     def capture_later(self, copy: WorkingCopy, rows: RowChanges, version: int) -> None:
         """Capture the published files that have no snapshot yet, in the background."""
-        # The working copy may belong to another share by the time that the work starts.
-        work = partial(self._capture_slowly, replace(copy), rows, version)
+        work = partial(self._capture_slowly, copy, rows, version)
         self._tasks.start(self._file_threads.run(work, author=Author("", "capture")))
 
     def _capture_slowly(self, copy: WorkingCopy, rows: RowChanges, version: int, on_read: OnRead) -> None:

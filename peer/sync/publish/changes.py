@@ -26,6 +26,7 @@ from peer.sync.publish.hashing import Hashing, build_manifest, shareable
 from peer.sync.publish.loss_guard import LossGuard
 from peer.sync.publish.sender import VersionSender
 from peer.sync.scan.scanner import Scanner
+from peer.sync.state import transitions
 from peer.sync.state.copies import LiveCopy, WorkingCopies
 from peer.tracker.group_view import position_of
 from state_machine.schema.lineage import Lineage, next_lineage
@@ -54,18 +55,18 @@ class ChangePublisher:
         If the response is lost, `VersionSender` finishes the publish in later steps, which know only the
         `PendingPublish`. Anything that must accompany the version therefore belongs in that record.
         """
-        copy, folder, head = live.copy, situation.folder, situation.head
+        folder, head = situation.folder, situation.head
         assert folder is not None
         await self._copies.recover_rows(live)
         await self._scanner.scan(live, ())  # The files may have changed again since the last scan.
         if not live.local.deleted_paths.isdisjoint(live.local.disk.changes):
             await self._loss_guard.hold_mass_deletion(folder, live)
-        if folder.link and not all(copy.mass_deletion.values()):
+        if folder.link and not all(live.copy.mass_deletion.values()):
             return  # After a link has changed, the remaining changes would mix two builds.
         changes = await self._hashing.hash_changes(live)
-        changes = {path: row for path, row in changes.items() if not copy.holds_deletion(path)}
+        changes = {path: row for path, row in changes.items() if not live.copy.holds_deletion(path)}
         parent = lineage = None
-        if head is not None and (base := copy.base) is not None:
+        if head is not None and (base := live.copy.base) is not None:
             parent = await self._downloads.manifest_of(base)
             lineage = next_lineage(self._sender.timeline(live), head.lineage, [base.lineage])
         busy = _busy_paths(live, folder, parent)
@@ -74,15 +75,13 @@ class ChangePublisher:
             overdue_paths=live.local.left_out_before(time.monotonic() - self._timings.conflict_seconds),
         )
         manifest, updates, carried = await asyncio.to_thread(
-            self._build, situation, delays, parent, changes, busy, lineage
+            self._build, live, situation, delays, parent, changes, busy, lineage
         )
         if manifest is None:
             # The content is unchanged, but the rows may have new signatures.
             if updates:
                 async with live.lock:
-                    await asyncio.to_thread(
-                        self._store.index.apply_row_changes, copy, updates, saves_copy=True
-                    )
+                    await asyncio.to_thread(live.commit, updates, transitions.keep)
         else:
             pending = PendingPublish(
                 parent_id=step.parent_id,
@@ -93,13 +92,14 @@ class ChangePublisher:
                 lineage=lineage,
                 withdrawn_revision=head.withdrawn_revision if head else None,
             )
-            copy.is_source |= head is None
-            written = await asyncio.to_thread(self._without_moves, copy, updates)
+            if head is None:
+                live.apply(transitions.mark_source)
+            written = await asyncio.to_thread(self._without_moves, live.copy, updates)
             if (version := await self._sender.try_send_version(live, manifest, pending)) is None:
                 return
             await self._sender.record_version(live, version, manifest, updates, is_whole=head is None)
-            self._capturer.capture_later(copy, written, version.version)
-            log.info("published %s@%d", copy.label, version.version)
+            self._capturer.capture_later(live.copy, written, version.version)
+            log.info("published %s@%d", live.copy.label, version.version)
         live.local.restart_timeouts(updates, time.monotonic())
         live.local.note_left_out(changes.keys() - updates.keys(), time.monotonic())
         await self._scanner.scan(live, live.local.forget_published(updates))
@@ -112,6 +112,7 @@ class ChangePublisher:
 
     def _build(
         self,
+        live: LiveCopy,
         situation: Situation,
         delays: next_version.Delays,
         parent: Manifest | None,
@@ -146,7 +147,7 @@ class ChangePublisher:
         is_unlisted = folder.receives and base is not None and position_of(base) not in situation.held
         lacks_directory = any(row is None and path in after for path, row in updates.items())
         if carried or is_unlisted or lacks_directory:
-            copy.is_complete = False
+            live.apply(transitions.recheck)
         # A busy base needs a successor without busy paths, even if the content is the same, so that hooks can run.
         has_settled = base is not None and base.is_busy and not busy
         if after == before and not has_settled:

@@ -10,6 +10,7 @@ from peer.paths import with_ancestors
 from peer.storage.store import Store
 from peer.sync.planning.next_version import is_mass_deletion
 from peer.sync.scan.scanner import Scanner
+from peer.sync.state import transitions
 from peer.sync.state.copies import LiveCopy, WorkingCopies
 
 
@@ -34,6 +35,6 @@ class LossGuard:
         held = deleted - (set(with_ancestors(moved)) - set(with_ancestors(files - moved)))
         # A send-only folder has no metadata directory, so it looks like an unmounted disk once it is empty.
         if is_mass_deletion(before, before - lost) or (0 < before == lost and not folder.receives):
-            live.copy.mass_deletion = live.copy.mass_deletion | dict.fromkeys(held, False)
+            live.apply(transitions.set_mass_deletion, live.copy.mass_deletion | dict.fromkeys(held, False))
             await self._copies.save_if_possible(live)
             self._scanner.schedule(live, ())

@@ -19,7 +19,7 @@ from cluster.api.tasks import finish_even_if_cancelled
 from cluster.client.errors import TrackerError
 from cluster.client.idempotency import new_idempotency_key
 from peer.errors import is_transient
-from peer.home.records import PendingPublish, Selection
+from peer.home.records import PendingPublish
 from peer.manifest import Manifest
 from peer.sharing.offers import Offers
 from peer.sharing.publish import publish_manifest
@@ -33,6 +33,7 @@ from peer.sync.planning.situation import Confirm, Resend, Situation
 from peer.sync.publish.retention import Retention
 from peer.sync.scan.comparison import is_behind_link
 from peer.sync.scan.scanner import Scanner
+from peer.sync.state import transitions
 from peer.sync.state.copies import LiveCopy, WorkingCopies
 from peer.tracker.agent import TrackerAgent
 from state_machine import limits
@@ -69,17 +70,18 @@ class VersionSender:
         if pending.is_automatic and len(history) > limits.AUTOMATIC_VERSIONS_RETAINED:
             redundant = await asyncio.to_thread(self._retention.redundant_stamps, history)
             pending = replace(pending, redundant_stamps=redundant)
-        copy.pending = pending = replace(pending, idempotency_key=new_idempotency_key())
+        pending = replace(pending, idempotency_key=new_idempotency_key())
+        live.apply(transitions.begin_publish, pending)
         try:
             await self._copies.save(live)
         except OSError:
-            copy.pending = None
+            live.apply(transitions.abandon_publish)
             raise
         try:
             return await self._send(live, manifest, pending)
         except TrimaranError as error:
             if error.outcome == "definite":
-                copy.pending = None
+                live.apply(transitions.abandon_publish)
                 await self._copies.save_if_possible(live)
             raise
 
@@ -111,28 +113,22 @@ class VersionSender:
     ) -> None:
         """Make a version that was published here the base, and offer it. If `is_whole`, all of it is on disk."""
         copy, previous_share_id = live.copy, live.copy.share_id
-        if copy.pending is not None:
-            copy.pending = replace(copy.pending, accepted=version)
+        live.apply(transitions.accept_publish, version)
 
         def save() -> None:
             # The trackers count this device as a copy, so its files must survive a power failure.
             sync_new_files(
                 copy.folder, (path for path, row in updates.items() if row and _may_be_unsynced(row))
             )
-            with self._store.database.transaction(len(updates)):
-                self._store.index.apply_row_changes(copy, updates, saves_copy=True)
-                self._store.index.confirm_snapshots(copy, version.version)
+            with live.committing(
+                updates, transitions.finish_publish, version, is_whole=is_whole
+            ) as published:
+                self._store.index.confirm_snapshots(published, version.version)
                 self._offers.mark_files_if_unlisted(copy.group, version)
 
         async def record() -> None:
             await self._offers.offer(copy.group, version, manifest)
-            async with self._copies.changing_base(live):
-                copy.base, copy.pending = version, None
-                copy.share_id, copy.name = version.file_id, version.name
-                copy.era, copy.is_removed, copy.is_pinned = version.era, False, False
-                if is_whole:
-                    copy.is_complete, copy.is_dismissed = True, False
-                    copy.selection, copy.issues = Selection(), {}
+            async with self._copies.rebinding(live):
                 await asyncio.to_thread(save)
             if previous_share_id != version.file_id:
                 await self._copies.release(copy.group, previous_share_id)
@@ -151,17 +147,17 @@ class VersionSender:
         # A lost base may have files of a version that was pruned meanwhile. Only an update serves them again.
         has_unlisted_files = bool(await asyncio.to_thread(self._store.index.withdrawn_locations, copy))
         if copy.base is None or copy.base.manifest_id != manifest.id or has_unlisted_files:
-            copy.is_complete = False
+            live.apply(transitions.recheck)
         await self.record_version(live, version, manifest, {}, is_whole=False)
 
     async def resend(self, live: LiveCopy, situation: Situation, step: Resend) -> None:
         """Send the pending version again. If the trackers accept it, the planner confirms it next."""
-        copy, pending = live.copy, live.copy.pending
+        pending = live.copy.pending
         assert pending is not None
         manifest = await asyncio.to_thread(self._store.manifest, pending.manifest_id)
         try:
             if manifest is not None:
-                copy.pending = replace(pending, accepted=await self._send(live, manifest, pending))
+                live.apply(transitions.accept_publish, await self._send(live, manifest, pending))
                 return
         except TrimaranError as error:
             # A rejection of this request says nothing about the first one, which may have moved the head.
@@ -169,7 +165,7 @@ class VersionSender:
                 raise
             if await self._has_head_moved(live, pending):
                 return
-        copy.pending = None
+        live.apply(transitions.abandon_publish)
         await self._copies.save_or_forget(live)
 
     async def confirm(self, live: LiveCopy, situation: Situation, step: Confirm) -> None:
@@ -191,7 +187,8 @@ class VersionSender:
                 )
                 if is_unknown and situation.folder:
                     # A command would wait for the pending version forever, so it fails too.
-                    copy.request, failure = None, errors.maybe_withdrawn(situation.folder)
+                    live.apply(transitions.end_request)
+                    failure = errors.maybe_withdrawn(situation.folder)
                     live.finish_request(failure)
                     raise failure from error
         parent = None
@@ -202,7 +199,7 @@ class VersionSender:
         if step.version is None or manifest is None or (pending.parent_manifest_id and parent is None):
             if step.version is not None and manifest is not None:
                 await self._offers.offer(copy.group, step.version, manifest)  # No other peer may have it.
-            copy.pending = None
+            live.apply(transitions.abandon_publish)
             await self._copies.save_or_forget(live)
             return
 
@@ -228,6 +225,8 @@ class VersionSender:
         """Send a pending version to the trackers, as a compare-and-set on its parent. This saves nothing."""
         copy, folder = live.copy, live.synced_folder
         is_two_way = pending.is_automatic and folder is not None and folder.mode == "two-way"
+        # A lost share that is created again keeps its editors.
+        is_restricted = copy.base is not None and copy.base.editors != "all"
         return await publish_manifest(
             self._agent,
             self._store,
@@ -238,7 +237,7 @@ class VersionSender:
             parent_id=pending.parent_id,
             message=pending.message,
             is_automatic=pending.is_automatic,
-            editors="all" if is_two_way and not copy.is_restricted else "owner",
+            editors="all" if is_two_way and not is_restricted else "owner",
             lineage=pending.lineage,
             withdrawn_revision=pending.withdrawn_revision,
             redundant_stamps=pending.redundant_stamps,

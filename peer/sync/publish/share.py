@@ -32,7 +32,7 @@ from peer.sync.publish.replace_guard import ReplaceGuard, overwrite_warning
 from peer.sync.publish.sender import VersionSender
 from peer.sync.publish.spooled import SpooledFiles
 from peer.sync.scan.scanner import Scanner
-from peer.sync.state import folder_settings
+from peer.sync.state import folder_settings, transitions
 from peer.sync.state.copies import LiveCopy, WorkingCopies
 from peer.tracker.agent import TrackerAgent
 from state_machine.schema.lineage import next_lineage
@@ -58,7 +58,7 @@ class SharePublisher:
 
     async def share(self, live: LiveCopy, situation: Situation, step: Share) -> None:
         """Run a `ShareRequest`, and hand its result or its error to the commands that wait for it."""
-        copy, request = live.copy, step.request
+        request = step.request
         try:
             result = await self._share(live, request)
             if live.synced_folder is not None or live.local.observation.modified:
@@ -70,7 +70,7 @@ class SharePublisher:
                 raise
             if is_transient(error):
                 raise UnavailableError(error.message, code=error.code) from error
-            copy.request = replace(request, error=ErrorDocument.from_error(error))
+            live.apply(transitions.set_request, replace(request, error=ErrorDocument.from_error(error)))
             await self._copies.save_if_possible(live)
             raise
         live.finish_request(result)
@@ -168,11 +168,11 @@ class SharePublisher:
         )
         # Set the flag first, so that it is saved with the pending version. It is undone if the version is
         # rejected.
-        was_source, copy.is_source = copy.is_source, True
+        live.apply(transitions.mark_source)
         try:
             version = await self._sender.send_version(live, manifest, pending)
         except (TrimaranError, OSError) as error:
-            copy.is_source = was_source or copy.pending is not None
+            live.apply(transitions.mark_source, is_source=copy.is_source or live.copy.pending is not None)
             is_conflict = isinstance(error, TrimaranError) and error.code == "conflict"
             if is_conflict and self._sender.is_of_earlier_timeline(live, pending):
                 return await self._share(live, request)  # A tracker has restarted meanwhile.
@@ -194,14 +194,14 @@ class SharePublisher:
             if not request.is_spooled:  # The path of a spooled file does not last.
                 await self._save_settings(live, settings)
             changed = await asyncio.to_thread(self._changed_rows, copy, updates)
-            copy.has_own_name = copy.top != version.name
+            live.apply(transitions.share_as, version.name)
             # A queued request stays until its file is in place, so that a restart repeats what is left.
             if not request.is_queued:
-                copy.request = None
+                live.apply(transitions.end_request)
             await self._sender.record_version(live, version, manifest, changed, is_whole=True)
             saved_at, warnings = await self._spool.move_into_place(live) if request.is_spooled else ("", [])
             if request.is_queued:
-                copy.request = None
+                live.apply(transitions.end_request)
                 await self._copies.save(live)
             return replace(
                 result,

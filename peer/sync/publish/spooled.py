@@ -14,6 +14,7 @@ from pathlib import Path
 from peer.storage.index import ContentScope
 from peer.storage.store import Store
 from peer.storage.trash import Trash
+from peer.sync.state import transitions
 from peer.sync.state.copies import LiveCopy, WorkingCopies
 from peer.sync.top_level.renames import Renames
 from trimaran.errors import TrimaranError
@@ -44,12 +45,12 @@ class SpooledFiles:
             target = await asyncio.to_thread(self._first_free_path, live)
             if str(target) != copy.path:
                 await self._renames.rename_on_disk(live, target.name)
-            copy.has_own_name = copy.top != copy.name
+            live.apply(transitions.share_as, copy.name)
             await copies.save(live)
         except (OSError, TrimaranError) as error:
             why = error.message if isinstance(error, TrimaranError) else f"{error.strerror}."
             warnings.append(f"It is shared, but {copy.folder} could not be cleaned up: {why}")
-        return copy.path, warnings
+        return live.copy.path, warnings
 
     async def _retire(self, live: LiveCopy, earlier: LiveCopy) -> list[str]:
         """Move an earlier working copy to the trash, unless something else needs it. Return warnings."""
@@ -62,7 +63,7 @@ class SpooledFiles:
         if await asyncio.to_thread(Path(copy.path).is_dir):  # The user has put a folder there.
             return []
         if others := [other.copy for other in copies.others_within(earlier) if not other.copy.is_removed]:
-            copy.is_pinned = True  # Otherwise a synced folder would replace it.
+            earlier.apply(transitions.pin)  # Otherwise a synced folder would replace it.
             await copies.save(earlier)
             return [f"{copy.path} stays at its version, because it is also shared as {others[0].label}."]
         if earlier.own_folder and copy.top != live.copy.name:

@@ -9,13 +9,14 @@ from dataclasses import dataclass
 
 from peer.download.download import Download
 from peer.download.errors import ShortageError
-from peer.home.records import PathIssue, StagingRecord
+from peer.home.records import PathIssue
 from peer.manifest import Manifest
 from peer.sharing.offers import Offers
 from peer.storage.index import disk_bytes
 from peer.storage.staging import allocated_bytes, file_system_id
 from peer.storage.store import Store
 from peer.sync.receive.job import UpdateJob, Work, unplaced_content
+from peer.sync.state import transitions
 from peer.sync.state.copies import WorkingCopies
 
 
@@ -54,7 +55,7 @@ class FileFetcher:
         )
         if needs_staging and not copy.staging:
             file_system = await asyncio.to_thread(file_system_id, copy.storage_root)
-            copy.staging = StagingRecord(str(copy.staging_path.relative_to(copy.folder)), file_system)
+            job.live.apply(transitions.begin_download, file_system)
         await self._copies.save(job.live)  # A staging folder without a record would never be deleted.
         if not needs_staging:
             return set()

@@ -95,7 +95,7 @@ def fits_issue_limit(copies: WorkingCopies, job: UpdateJob, issues: Mapping[str,
     used_bytes = sum(
         _issues_bytes(other.issues)
         for other in list(copies.records.values())
-        if other.issues and other.group == job.copy.group and other is not job.copy
+        if other.issues and other.group == job.copy.group and other.id != job.copy.id
     )
     return used_bytes + needed_bytes <= GROUP_ISSUES_BYTES_MAX
 

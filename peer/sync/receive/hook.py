@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from peer.sync.exec_hooks.hooks import Hooks
 from peer.sync.planning.situation import Presence, RunHook, Situation
 from peer.sync.scan.scanner import Scanner
+from peer.sync.state import transitions
 from peer.sync.state.copies import LiveCopy, WorkingCopies
 from trimaran.errors import TrimaranError
 
@@ -31,17 +32,17 @@ class HookRunner:
         failure = await self._hooks.run(folder, copy, step.mark)
 
         # What the hook writes, such as build output, is not a local change, and a mirror must not revert it.
-        earlier_output, copy.hook_output = copy.hook_output, frozenset()
+        live.apply(transitions.finish_hook, copy.hook_mark, frozenset())
         try:
             await self._scanner.scan(live)
         except BaseException:
-            copy.hook_output = earlier_output
+            live.apply(transitions.finish_hook, copy.hook_mark, copy.hook_output)
             raise
-        copy.hook_output = frozenset({*local.disk.changes, *local.disk.added} - changed_before)
-        copy.hook_mark = "" if failure else step.mark
+        output = frozenset({*local.disk.changes, *local.disk.added} - changed_before)
+        live.apply(transitions.finish_hook, "" if failure else step.mark, output)
         await self._copies.save_if_possible(live)
         # Scan once more, so that the output is no longer listed as local changes.
-        if copy.hook_output:
+        if output:
             await self._scanner.scan(live)
         if failure:
             raise TrimaranError(failure, code="hook-failed")

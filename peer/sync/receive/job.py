@@ -9,7 +9,7 @@ from typing import Final
 
 from cluster.api import types as t
 from peer.download.download import Download
-from peer.home.records import FolderConfig, GetRequest, PathIssue, Selection
+from peer.home.records import FolderConfig, GetRequest, PathIssue, Selection, WorkingCopy
 from peer.paths import covering_path
 from peer.storage.index import Row, TrashRow
 from peer.storage.plan import Plan, Policy, TargetEntry
@@ -61,7 +61,7 @@ class UpdateJob:
     request: GetRequest | None = None
 
     def __post_init__(self) -> None:
-        self.copy = copy = self.live.copy
+        copy = self.live.copy
         self.is_two_way = self.folder is not None and self.folder.publishes
         self.was_resumed = bool(copy.staging)
         self.download: Download | None = None
@@ -72,6 +72,10 @@ class UpdateJob:
         self.outdated_plans = 0
         self.followed: list[str] = []  # The new paths of the local changes that have followed a move.
         self.out_of_space: dict[str, PathIssue] = {}  # The files that exceed the free space or the quota.
+
+    @property
+    def copy(self) -> WorkingCopy:
+        return self.live.copy
 
     def may_reuse_unlisted(self, path: str) -> bool:
         """Whether the version may reuse the local file at a path, although its own versions have left the history.
@@ -104,20 +108,23 @@ class UpdateJob:
         download.is_eager = self.policy is Policy.MERGE
         download.set_limit(self.copy.bytes_per_second_max)
 
-    def advance_base(self, work: Work) -> None:
-        """Make the version the base, and note which paths still differ from it. The caller saves the record."""
+    def selection_on_disk(self, work: Work) -> Selection:
+        """Return the part of the version that the working copy has after the update."""
+        return Selection() if work.takes_all or self.was_whole else self.selection
+
+    def outstanding_paths(self, work: Work) -> frozenset[str] | None:
+        """Return the paths that still differ from the version, or None if the next plan must cover all paths."""
         copy, plan = self.copy, work.plan
         steps = chain(plan.drops, plan.puts, plan.keeps)
         paths = chain((step.path for step in steps), plan.deleted_rows, work.issues)
         outstanding = frozenset(islice(paths, OUTSTANDING_MAX))
-        # Only `Placer` may mark the working copy as complete, or record another selection.
+        # The list is valid only for the saved selection, which changes when the update finishes.
         is_known = (
             self.policy is Policy.MERGE
             and not work.has_unlisted_issues
             and (work.takes_all or copy.selection == self.selection)
         )
-        copy.outstanding = outstanding if is_known and outstanding and not any(paths) else None
-        copy.base, copy.issues = self.version, work.issues
+        return outstanding if is_known and not any(paths) else None
 
 
 def unplaced_content(work: Work) -> set[bytes]:

@@ -98,7 +98,7 @@ class Merger:
         reject_homes(self._store.home.folder, Path(copy.path), folders)
         if job.request is not None:
             copy.folder.mkdir(parents=True, exist_ok=True)
-        job.live.recover(self._store)
+        job.live.recover()
         rows = self._store.index.rows_around(copy, subtrees)
         if rows and job.policy is Policy.MERGE and not copy.exists():
             raise errors.folder_missing(copy)  # A merge must not bring back what the user has deleted.
@@ -162,7 +162,7 @@ class Merger:
             blocked |= moved
             if job.is_two_way:
                 unmoved = job.live.local.observation.changes.keys() - blocked
-                job.followed += drop_superseded_files(store.index, copy, rows, wanted, look, unmoved)
+                job.followed += drop_superseded_files(job.live, rows, wanted, look, unmoved)
             plan = plan_with(blocked=blocked)
             obstacles = guards.unwritable_paths(job, plan)
             private = guards.blocked_private_paths(store, job, plan)
@@ -226,7 +226,7 @@ class Merger:
 
         label = conflict_label(copy.user, time.time())
         job.followed += follow_remote_moves(
-            index, copy, local, rows, wanted, awaited, is_protected=is_protected, conflict_label=label
+            job.live, rows, wanted, awaited, is_protected=is_protected, conflict_label=label
         )
         return awaiting_local_moves(local_moves(index, copy, local.observation.changes), rows, wanted)
 

@@ -15,7 +15,7 @@ from typing import Final
 from cluster.api.tasks import KeyedLocks, finish_even_if_cancelled
 from peer.download.errors import stalled
 from peer.download.space import DiskSpace, unfinished_bytes
-from peer.home.records import PendingSwitch, Selection
+from peer.home.records import PathIssue, PendingSwitch, Selection
 from peer.sharing.offers import Offers
 from peer.storage import sqlite_files
 from peer.storage.index import TrashReason, disk_bytes
@@ -30,7 +30,7 @@ from peer.sync.private_paths import ignores_of
 from peer.sync.receive.guards import blocked_private_paths, fits_issue_limit
 from peer.sync.receive.job import OutdatedPlanError, UpdateJob, Work, unchanged_files, unplaced_content
 from peer.sync.scan.scanner import Scanner
-from peer.sync.state import folder_settings
+from peer.sync.state import folder_settings, transitions
 from peer.sync.state.copies import WorkingCopies
 from peer.tracker.agent import TrackerAgent
 from trimaran.errors import ConflictError, TrimaranError
@@ -133,16 +133,13 @@ class Placer:
         is_trusted = work.trusted.__contains__
 
         def record_switch(inode: int) -> None:
-            assert copy.staging is not None
-            copy.staging.switch = PendingSwitch(
-                job.version, Selection() if work.takes_all else job.selection, inode
-            )
-            self._store.database.put_copy(copy)
+            switch = PendingSwitch(job.version, Selection() if work.takes_all else job.selection, inode)
+            live.commit(None, transitions.begin_switch, switch)
 
         def apply_plan(_: OnRead) -> Outcome:
             umask = job.request.umask if job.request else None
             updater = Updater(
-                copy,
+                live.copy,
                 work.rows,
                 self._store,
                 download.staging,
@@ -168,16 +165,15 @@ class Placer:
             work.issues = issues
             for path in outcome.rows.keys() - issues.keys():
                 work.wanted.pop(path, None)  # The later batches of a large share need this memory.
-            job.advance_base(work)
-            try:
-                self._store.index.apply_row_changes(copy, outcome.rows, saves_copy=True)
-            except OSError:
-                copy.is_complete = False  # The paths of this batch are still outstanding.
-                raise
+            # The files have changed even if their rows cannot be saved. The journal then has the rows.
+            live.apply(transitions.advance_base, job.version, None, issues)
+            live.commit(
+                outcome.rows, transitions.advance_base, job.version, job.outstanding_paths(work), issues
+            )
             return outcome
 
         async with live.lock:
-            copy.is_complete = False
+            live.apply(transitions.recheck)
             with self._trash.changing(copy.folder):
                 outcome = await self._file_threads.run(apply_plan, author=download.author)
         job.result.trashed += outcome.trashed
@@ -198,11 +194,8 @@ class Placer:
                 self._scanner.schedule(live, outcome.conflict_copies)
 
     async def _finish(self, job: UpdateJob, work: Work, outcome: Outcome) -> None:
-        """Record how complete the working copy is, delete the staging folder, and wake the waiting commands.
-
-        The changed paths are scanned again. Raises `TrimaranError` if some paths could not be written.
-        """
-        live, copy, request = job.live, job.copy, job.request
+        """Scan the changed paths, and end the update. Raises `TrimaranError` if some paths could not be written."""
+        live = job.live
         changed_paths = [
             *outcome.rows,
             *outcome.conflict_copies,
@@ -210,37 +203,46 @@ class Placer:
             *live.local.observation.modified,
         ]
         outcome.rows.clear()  # The rows have been saved, and the scan of a large share needs this memory.
-        has_failed = any(issue.code not in _PERSISTENT_ISSUES for issue in copy.issues.values())
-        is_whole = work.takes_all or job.was_whole
-        # In a synced folder, a partial `get` leaves the rest to the next automatic update.
-        is_partial = job.is_partial_get and not is_whole and live.synced_folder is not None
         await self.claim_quota(job, Plan())
         if live.local.observation.modified or live.synced_folder is not None:
             await self._scanner.scan(live, changed_paths, may_hash=False)
-        copy.selection = Selection() if is_whole else job.selection
-        if not has_failed:
-            copy.is_complete = not (is_partial or job.result.outdated_files)
-        if request is not None:
-            copy.is_pinned = request.is_pinned
-        if copy.request is request:
-            copy.request = None
-        staged = (allocated_bytes(copy.staging_path, content) for content in unplaced_content(work))
-        if request is None and has_failed and await asyncio.to_thread(any, staged):
+        failed = {path: issue for path, issue in work.issues.items() if issue.code not in _PERSISTENT_ISSUES}
+        skipped_count = len(work.issues | outcome.issues)  # The record may lack some of the outcome's paths.
+        finish = self._finish_sync if job.request is None else self._finish_get
+        await finish(job, work, failed, skipped_count)
+
+    async def _finish_get(
+        self, job: UpdateJob, work: Work, failed: dict[str, PathIssue], skipped_count: int
+    ) -> None:
+        """Record the result of a `get`, and wake the commands that wait for it."""
+        live, selection = job.live, job.selection_on_disk(work)
+        # In a synced folder, a partial `get` leaves the rest to the next automatic update.
+        leaves_rest = job.is_partial_get and selection.has_patterns and live.synced_folder is not None
+        is_complete = not (failed or leaves_rest or job.result.outdated_files)
+        live.apply(transitions.finish_update, selection, job.request, is_complete=is_complete)
+        await self._copies.discard_download(live)
+        if failed:
+            sqlite_files.raise_if_waiting(work.issues)
+            raise errors.not_all_written(live.copy, skipped_count)
+        live.finish_request(job.result)
+
+    async def _finish_sync(
+        self, job: UpdateJob, work: Work, failed: dict[str, PathIssue], skipped_count: int
+    ) -> None:
+        """Record the result of an automatic update. If a path has `failed`, the reconciler retries the update."""
+        live, label = job.live, job.copy.label
+        live.apply(transitions.finish_update, job.selection_on_disk(work), None, is_complete=not failed)
+        staged = (allocated_bytes(live.copy.staging_path, content) for content in unplaced_content(work))
+        if failed and await asyncio.to_thread(any, staged):
             await self._copies.save(live)  # The next attempt places these files without a download.
         else:
             await self._copies.discard_download(live)
-        if has_failed:
-            sqlite_files.raise_if_waiting(copy.issues)
-            count = len(copy.issues | outcome.issues)  # The record may lack some of the outcome's paths.
-            if request is not None:
-                raise errors.not_all_written(copy, count)
-            path, issue = next(item for item in copy.issues.items() if item[1].code not in _PERSISTENT_ISSUES)
-            total = f" ({count} paths are not synced)" if count > 1 else ""
+        if failed:
+            sqlite_files.raise_if_waiting(work.issues)
+            path, issue = next(iter(failed.items()))
+            total = f" ({skipped_count} paths are not synced)" if skipped_count > 1 else ""
             raise ConflictError(f"{path}: {issue.message}{total}", code=issue.code)
-        if request is not None:
-            live.finish_request(job.result)
-        else:
-            log.info("synced %s@%d", copy.label, job.version.version)
+        log.info("synced %s@%d", label, job.version.version)
         if undone := job.changed_before.difference(live.local.disk.changes):
             paths = format_names([repr(path) for path in sorted(undone)])
-            log.warning("%s: undid the local changes to %s", copy.label, paths)
+            log.warning("%s: undid the local changes to %s", label, paths)

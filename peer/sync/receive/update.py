@@ -19,7 +19,7 @@ from cluster.api.tasks import finish_in_thread
 from peer.download.download import Download
 from peer.download.downloads import Downloads
 from peer.download.errors import ShortageError
-from peer.home.records import FolderConfig, PendingSwitch
+from peer.home.records import FolderConfig
 from peer.storage.index import Signature
 from peer.storage.plan import Policy
 from peer.storage.staging import file_system_id
@@ -33,7 +33,7 @@ from peer.sync.receive.job import OutdatedPlanError, UpdateJob, Work
 from peer.sync.receive.merge import Merger
 from peer.sync.receive.place import Placer
 from peer.sync.scan.scanner import Scanner
-from peer.sync.state import metadata
+from peer.sync.state import metadata, transitions
 from peer.sync.state.copies import LiveCopy, WorkingCopies
 from trimaran.errors import ConflictError, TrimaranError
 
@@ -84,7 +84,7 @@ class Receiver:
         except TrimaranError as error:
             can_resume = job.has_begun and error.code not in FINAL_CODES
             if live.copy.request is request and not can_resume:
-                live.copy.request = None
+                live.apply(transitions.end_request)
                 with suppress(OSError):
                     await self._copies.discard_download(live)
             raise
@@ -94,22 +94,22 @@ class Receiver:
 
     async def _run(self, job: UpdateJob) -> None:
         """Wait for a download slot, and perform the update. Disk errors are translated to `TrimaranError`."""
-        live, copy = job.live, job.copy
+        live = job.live
         try:
             if (folder := live.synced_folder) is None or not folder.check:
-                self._copies.reject_checked_mirror(copy.path)
+                self._copies.reject_checked_mirror(live.copy.path)
             await self._require_folder(job)
             async with live.lock:
                 await finish_in_thread(self._prepare_metadata, job, folder)
             # An update to the same version completes an interrupted switch by itself.
-            switch = copy.staging.switch if copy.staging else None
+            switch = live.copy.staging.switch if live.copy.staging else None
             if switch is not None and switch.version.version_id != job.version.version_id:
                 async with live.lock:
-                    await finish_in_thread(self._recover_switch, job, switch)
+                    await finish_in_thread(self._recover_switch, live)
             async with self._downloads.open(
-                copy.group,
+                live.copy.group,
                 job.version,
-                copy.staging_path,
+                live.copy.staging_path,
                 account="sync" if job.folder else "",
                 quota_bytes=job.folder.quota_bytes if job.folder else 0,
                 has_failed=Update in live.failures,
@@ -119,10 +119,10 @@ class Receiver:
                 await self._bring_up_to_date(job, download)
         except OSError as error:
             await self._require_folder(job)
-            raise errors.translate_disk_error(copy, error, has_begun=job.has_begun) from error
+            raise errors.translate_disk_error(live.copy, error, has_begun=job.has_begun) from error
         finally:
-            if job.download is not None and copy.staging:
-                copy.staging.done_bytes = job.download.done_bytes
+            if job.download is not None:
+                live.apply(transitions.note_progress, job.download.done_bytes)
             live.unavailable_content = job.download.unavailable_content if job.download else ()
             live.download, live.claimed_bytes = None, 0
             # An interrupted update has not scanned these paths, and no event may report them.
@@ -135,25 +135,21 @@ class Receiver:
         if is_directory and metadata.prefers_inside(job.folder) and not self._store.index.has_rows(copy):
             with suppress(FileExistsError):
                 Path(copy.path).mkdir()
-        metadata.prepare(copy, folder)
-        if not is_directory and copy.metadata_place == "inside":
+        metadata.prepare(job.live, folder)
+        if not is_directory and job.copy.metadata_place == "inside":
             message = f"the share is a single file, but {copy.path} is a directory; move it away"
             raise ConflictError(message, code="name-clash")
 
-    def _recover_switch(self, job: UpdateJob, switch: PendingSwitch) -> None:
+    def _recover_switch(self, live: LiveCopy) -> None:
         """Make the version of an interrupted switch the base, if it is in place. Blocks.
 
         Its hook then runs, even if the check rejects the newer version.
         """
-        copy = job.copy
-        job.live.recover(self._store)
+        live.recover()
+        inode = None
         with suppress(FileNotFoundError):
-            if not copy.is_complete and Signature.from_stat(os.lstat(copy.path)).inode == switch.inode:
-                copy.base, copy.selection = switch.version, switch.selection
-                copy.is_complete, copy.issues = True, {}
-        assert copy.staging is not None
-        copy.staging.switch = None
-        self._store.database.put_copy(copy)
+            inode = Signature.from_stat(os.lstat(live.copy.path)).inode
+        live.commit(None, transitions.finish_switch, inode)
 
     async def _require_folder(self, job: UpdateJob) -> None:
         """Raise `TrimaranError` if the target belongs to a replica, or its disk is unavailable."""
@@ -199,7 +195,8 @@ class Receiver:
 
     async def _execute(self, job: UpdateJob, download: Download, work: Work) -> None:
         if job.is_two_way and work.rows:
-            job.advance_base(work)  # From here on, local changes to other paths can be published.
+            # From here on, local changes to other paths can be published.
+            job.live.apply(transitions.advance_base, job.version, job.outstanding_paths(work), work.issues)
         # Freeing space must not evict the content that is wanted, of which this device may have the last copy.
         download.pin(item.content for item in work.plan.new_files.values())
         await self._placer.claim_quota(job, work.plan)

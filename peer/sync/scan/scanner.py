@@ -28,6 +28,7 @@ from peer.storage.update import unchanged_entries
 from peer.supervision.supervisor import Supervisor
 from peer.sync.planning.situation import Presence
 from peer.sync.scan.comparison import Comparison, files_as_recorded
+from peer.sync.state import transitions
 from peer.sync.state.copies import LiveCopy, WorkingCopies
 from peer.sync.state.local_state import Observation
 from peer.sync.state.relocation import check_marker
@@ -141,7 +142,7 @@ class Scanner:
             def compare(on_read: OnRead) -> Observation:
                 # `Comparison` hashes files only if it has this callback, which raises on cancellation.
                 comparison.on_read = on_read if may_hash else None
-                if comparison.folder and check_marker(self._store.index, copy, comparison.folder):
+                if comparison.folder and check_marker(self._store.index, live, comparison.folder):
                     comparison.only = None
                 found = comparison.run()
                 local.is_mount_point |= os.path.ismount(copy.path)
@@ -158,7 +159,7 @@ class Scanner:
             if not is_path_reused:
                 is_deleted = found.presence is Presence.DELETED
                 if found.presence is not Presence.AWAY and is_deleted != (copy.deleted_at is not None):
-                    copy.deleted_at = time.time() if is_deleted else None
+                    live.apply(transitions.note_deleted, time.time() if is_deleted else None)
                     await self._copies.save_if_possible(live)
                 self._record(live, found, started_at if comparison.only is None else None)
             # This comes last, so that the status shows the changes even if the disk is full.
@@ -240,7 +241,9 @@ class Scanner:
                 # A path that is back, or whose deletion is published, is judged anew the next time.
                 deleted = local.deleted_paths | found.issues.keys()
                 answers = live.copy.mass_deletion
-                live.copy.mass_deletion = {path: answers[path] for path in deleted & answers.keys()}
+                live.apply(
+                    transitions.set_mass_deletion, {path: answers[path] for path in deleted & answers.keys()}
+                )
             if local.disk.busy:
                 self.schedule(live, (), local.next_check_at(now, settle_seconds) - now)
         else:  # Only changes that will be published have to settle.

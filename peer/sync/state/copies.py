@@ -10,13 +10,14 @@ import logging
 import math
 import os
 import secrets
+import threading
 import time
 from bisect import bisect_left, insort
 from collections.abc import AsyncIterator, Callable, Collection, Iterator, Mapping
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Final, TypeAlias
+from typing import Any, Concatenate, ParamSpec, TypeAlias
 
 from msgspec.structs import replace
 
@@ -28,11 +29,13 @@ from peer.home.records import FolderConfig, GetRequest, GroupKey, PathIssue, Sha
 from peer.paths import may_overlap, parent_of, path_in_share
 from peer.sharing.offers import Offers
 from peer.storage.atomic import remove_tree
+from peer.storage.index import RowChanges
 from peer.storage.plan import Selector
 from peer.storage.store import Store
 from peer.storage.update import recover
 from peer.sync import errors
 from peer.sync.planning.situation import DiskState, Failure, Presence, Status, Step
+from peer.sync.state import transitions
 from peer.sync.state.local_state import LocalState
 from peer.tracker.agent import TrackerAgent
 from peer.tracker.group_view import GroupView, GroupViews, Position
@@ -41,29 +44,17 @@ from trimaran.reports import OnProgress
 
 log = logging.getLogger("trimaran.peer.sync")
 
-# The fields of a working copy that must stay consistent with its index rows. `changing_base` rolls them back.
-_BASE_FIELDS: Final = (
-    "share_id",
-    "bound_to",
-    "name",
-    "era",
-    "is_removed",
-    "is_source",
-    "is_pinned",
-    "is_dismissed",
-    "base",
-    "outstanding",
-    "selection",
-    "issues",
-    "pending",
-)
+P = ParamSpec("P")
+Transition: TypeAlias = Callable[Concatenate[WorkingCopy, P], WorkingCopy]
 
 
 @dataclass(eq=False)
 class LiveCopy:
     """A working copy in the running daemon. Nothing here outlasts a restart, except `copy`."""
 
-    copy: WorkingCopy
+    _copy: WorkingCopy
+    _records: dict[int, WorkingCopy]  # See `WorkingCopies.records`.
+    _store: Store
     _views: GroupViews
     _folders: Mapping[tuple[GroupKey, str], FolderConfig]
     # Whether `copy` is in the database. A synced folder creates a working copy in memory for each share, and
@@ -96,9 +87,52 @@ class LiveCopy:
     outcome: asyncio.Future[Any] | None = None
     listeners: list[OnProgress] = field(default_factory=list)  # One for each command that waits.
 
-    def recover(self, store: Store) -> None:
+    # Threads make transitions too. `_apply_lock` is never held during I/O, so the event loop may take it.
+    _apply_lock: threading.Lock = field(default_factory=threading.Lock)
+    save_lock: threading.Lock = field(default_factory=threading.Lock)  # Keeps a save from undoing a commit.
+
+    @property
+    def copy(self) -> WorkingCopy:
+        """The current record. It is immutable, so read this property again after a transition or an `await`."""
+        return self._copy
+
+    def apply(self, transition: Transition[P], *arguments: P.args, **options: P.kwargs) -> None:
+        """Make one of the `transitions` in memory. It becomes durable with the next save or commit."""
+        with self._apply_lock:
+            self._copy = transition(self._copy, *arguments, **options)
+            if self._copy.id in self._records:
+                self._records[self._copy.id] = self._copy
+
+    def commit(
+        self, rows: RowChanges | None, transition: Transition[P], *arguments: P.args, **options: P.kwargs
+    ) -> None:
+        """Save a transition together with changes to the rows, and then apply it. Blocks.
+
+        Unless `rows` is None, this discards the journal, so call `recover` first. The caller holds `lock`. After an
+        `OSError`, nothing has changed.
+        """
+        with self.committing(rows, transition, *arguments, **options):
+            pass
+
+    @contextmanager
+    def committing(
+        self, rows: RowChanges | None, transition: Transition[P], *arguments: P.args, **options: P.kwargs
+    ) -> Iterator[WorkingCopy]:
+        """Like `commit`, with a block that gets the new record and writes in the same transaction."""
+        with self.save_lock:
+            with self._store.database.transaction(len(rows or ())):
+                changed = transition(self._copy, *arguments, **options)
+                self._store.database.put_copy(changed)
+                if rows is not None:
+                    self._store.index.apply_row_changes(changed, rows)
+                yield changed
+            # The event loop may have made another transition meanwhile, which `changed` lacks.
+            self.apply(transition, *arguments, **options)
+            self.is_saved = True
+
+    def recover(self) -> None:
         """Replay the journal of an interrupted update, and have the next scan check its paths. Blocks."""
-        self.local.recovered |= recover(self.copy, store)
+        self.local.recovered |= recover(self.copy, self._store)
 
     @property
     def view(self) -> GroupView:
@@ -299,9 +333,10 @@ class WorkingCopies:
         for copy in await asyncio.to_thread(self._store.database.copies):
             if copy.user != self._agent.records_owner:
                 continue
+            live = LiveCopy(copy, self.records, self._store, self._agent.views, self.folders, is_saved=True)
             if isinstance(copy.request, ShareRequest) and not copy.request.is_queued:
-                copy.request = None  # Its command has ended with the previous daemon.
-            self.add(LiveCopy(copy, self._agent.views, self.folders, is_saved=True))
+                live.apply(transitions.end_request)  # Its command has ended with the previous daemon.
+            self.add(live)
             if copy.staging and not copy.is_removed:
                 self._store.add_staging(copy.staging_path, copy.group)
 
@@ -314,11 +349,17 @@ class WorkingCopies:
     def create(self, group: GroupKey, name: str, path: Path, head: t.FileView | None = None) -> LiveCopy:
         """Add a working copy that has no files yet. It is not saved."""
         user = self._agent.records_owner
-        copy = WorkingCopy(id=secrets.randbits(62), user=user, group=group, name=name, path=str(path))
-        live = LiveCopy(copy, self._agent.views, self.folders)
+        copy = WorkingCopy(
+            id=secrets.randbits(62),
+            user=user,
+            group=group,
+            name=name,
+            path=str(path),
+            share_id=head.file_id if head else 0,
+            era=self._agent.views.get(group).era if head else 0,
+        )
+        live = LiveCopy(copy, self.records, self._store, self._agent.views, self.folders)
         live.local.disk = DiskState(presence=Presence.PRESENT)  # Without files, it needs no first scan.
-        if head is not None:
-            copy.share_id, copy.era = head.file_id, live.view.era
         self.add(live)
         return live
 
@@ -348,19 +389,11 @@ class WorkingCopies:
             self.mark_dirty(live)
 
     @asynccontextmanager
-    async def changing_base(self, live: LiveCopy) -> AsyncIterator[None]:
-        """Lock a working copy, and undo the block's changes to its base if it fails to save them with the rows.
-
-        Otherwise the next merge would use the new base with the old rows, and could delete local files.
-        """
+    async def rebinding(self, live: LiveCopy) -> AsyncIterator[None]:
+        """Lock a working copy for a block that may change its share, and update the lookups afterwards."""
         async with live.lock:
-            before = {name: getattr(live.copy, name) for name in _BASE_FIELDS}
             try:
                 yield
-            except OSError:
-                for name, value in before.items():
-                    setattr(live.copy, name, value)
-                raise
             finally:
                 self.reindex(live)
 
@@ -410,7 +443,7 @@ class WorkingCopies:
         """Write a working copy's record to the database, even if the caller is cancelled meanwhile."""
 
         def put() -> None:
-            with self._store.database.transaction():
+            with live.save_lock, self._store.database.transaction():
                 if live in self:  # It may have been forgotten meanwhile.
                     self._store.database.put_copy(live.copy)
                     live.is_saved = True
@@ -430,8 +463,8 @@ class WorkingCopies:
         A working copy in a synced folder is never forgotten here. It stays unsaved if it has nothing to
         remember.
         """
+        has_rows = await asyncio.to_thread(self._store.index.has_rows, live.copy)
         copy = live.copy
-        has_rows = await asyncio.to_thread(self._store.index.has_rows, copy)
         is_in_use = has_rows or copy.request or copy.pending or copy.staging
         if is_in_use or (live.synced_folder and (copy.is_dismissed or copy.is_paused or live.is_saved)):
             await self.save(live)
@@ -457,8 +490,8 @@ class WorkingCopies:
         With `keeps_offers`, its trash is still served while the group lists the share. The caller must not hold
         `live.lock`.
         """
-        copy = live.copy
         async with live.lock:
+            copy = live.copy
             if live not in self:
                 return
             del self.by_id[copy.id]
@@ -492,14 +525,14 @@ class WorkingCopies:
 
         def delete() -> None:
             if copy.folder.is_dir():
-                live.recover(self._store)
+                live.recover()
             remove_tree(path)
 
         await self._downloads.close_staging(path, syncs=False)
         async with live.lock:
             await finish_in_thread(delete)
         self._store.stagings.pop(str(path), None)
-        copy.staging, copy.is_paused, copy.bytes_per_second_max = None, False, 0
+        live.apply(transitions.end_download)
         live.has_open_staging = False
         await (self.save(live) if keeps_copy else self.save_or_forget(live))
         self._tasks.start(self._offers.refresh(copy.group, copy.share_id))
@@ -510,7 +543,7 @@ class WorkingCopies:
         Call this before saving any rows, because saving them discards the journal.
         """
         async with live.lock:
-            await finish_in_thread(live.recover, self._store)
+            await finish_in_thread(live.recover)
 
     async def forget_excluded_deletions(
         self, live: LiveCopy, folder: FolderConfig, *, new_top: str = ""
@@ -530,7 +563,7 @@ class WorkingCopies:
             return not any(os.path.lexists(copy.folder / top / path_in_share(path)) for top in tops)
 
         def forget() -> None:
-            live.recover(self._store)  # Saving rows would discard the journal of an interrupted update.
+            live.recover()  # Saving rows would discard the journal of an interrupted update.
             deleted = [
                 path
                 for path, row in index.iter_rows(copy)
@@ -540,8 +573,9 @@ class WorkingCopies:
             ]
             if deleted:
                 # A send-only folder downloads nothing, and would stop publishing if it were incomplete.
-                copy.is_complete &= not folder.receives
-                index.apply_row_changes(copy, dict.fromkeys(deleted), saves_copy=True)
+                live.commit(
+                    dict.fromkeys(deleted), transitions.recheck if folder.receives else transitions.keep
+                )
 
         async with live.lock:
             await finish_in_thread(forget)

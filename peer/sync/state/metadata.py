@@ -14,6 +14,8 @@ from pathlib import Path
 
 from peer.home.records import FolderConfig, MetadataPlace, WorkingCopy
 from peer.paths import METADATA_FOLDER, staging_name
+from peer.sync.state import transitions
+from peer.sync.state.copies import LiveCopy
 from peer.sync.state.folder_settings import has_content
 from trimaran.ownership import make_own_folder
 
@@ -55,15 +57,14 @@ def create(directory: Path) -> None:
         ignore_file.write_text("*\n")
 
 
-def prepare(copy: WorkingCopy, folder: FolderConfig | None) -> None:
+def prepare(live: LiveCopy, folder: FolderConfig | None) -> None:
     """Choose the place of a working copy's metadata, and create the directory. Raises like `create`.
 
     An unfinished download keeps its place. The caller holds the working copy's lock.
     """
-    if not copy.staging:
-        copy.metadata_place = choose_place(Path(copy.path), folder)
-    if copy.metadata_place != "on-demand":
-        create(copy.storage_root)
+    live.apply(transitions.place_metadata, choose_place(Path(live.copy.path), folder))
+    if live.copy.metadata_place != "on-demand":
+        create(live.copy.storage_root)
 
 
 def mirror_marker(folder: FolderConfig) -> Path:

@@ -20,18 +20,21 @@ from peer.paths import METADATA_FOLDER, is_housekeeping, path_in_share
 from peer.storage.atomic import remove_tree
 from peer.storage.index import Index, Signature
 from peer.storage.store import Store
+from peer.sync.state import transitions
+from peer.sync.state.copies import LiveCopy
 
 
 def marker_path(copy: WorkingCopy, folder: FolderConfig) -> Path:
     return Path(copy.path if folder.name else copy.folder, METADATA_FOLDER, f"base-{copy.id}")
 
 
-def check_marker(index: Index, copy: WorkingCopy, folder: FolderConfig) -> bool:
+def check_marker(index: Index, live: LiveCopy, folder: FolderConfig) -> bool:
     """Bring a working copy's marker up to date, and return whether its files have come from an older backup.
 
     In that case, the rows that differ from the disk are deleted first. The caller holds the working copy's lock.
     Raises `OSError`.
     """
+    copy = live.copy
     marker = marker_path(copy, folder)
     if copy.base is None or folder.mode in ("mirror", "send-only") or not os.access(marker.parent, os.W_OK):
         return False
@@ -43,32 +46,18 @@ def check_marker(index: Index, copy: WorkingCopy, folder: FolderConfig) -> bool:
         # The backup of a group folder may predate the share. A single share may be in the middle of `rm -r`.
         is_restored = bool(copy.marked_base) and not folder.name
     if is_restored:
-        copy.is_complete = False
-        index.apply_row_changes(copy, dict.fromkeys(_differing_paths(index, copy)), saves_copy=True)
+        live.commit(dict.fromkeys(_differing_paths(index, copy)), transitions.recheck)
     if is_restored or copy.marked_base != base:
         with suppress(OSError):  # A full disk must not stop the scan, and the next one tries again.
             marker.write_text(base)
-            copy.marked_base = base
-            index.database.put_copy(copy)
+            live.apply(transitions.note_marker, base)  # This is true even if it cannot be saved.
+            live.commit(None, transitions.keep)
     return is_restored
-
-
-def at_new_path(copy: WorkingCopy, folder: FolderConfig, path: str) -> WorkingCopy:
-    """Return the record that a working copy has after its synced folder has moved to `path`."""
-    return replace(
-        copy,
-        path=path + copy.path.removeprefix(folder.path),
-        deleted_at=None,
-        # The next update finds the skipped paths again, and the hook runs for the new path.
-        outstanding=frozenset() if copy.is_complete and not copy.issues else None,
-        issues={},
-        hook_output=frozenset(),
-    )
 
 
 def is_same_folder(index: Index, copies: Iterable[WorkingCopy], folder: FolderConfig, path: str) -> bool:
     """Whether `path` is a synced folder that is gone. Without a marker, all of its files must be unchanged."""
-    moved = [at_new_path(copy, folder, path) for copy in copies if copy.base]
+    moved = [transitions.move_with_folder(copy, folder.path, path) for copy in copies if copy.base]
     if not moved:
         return Path(path, METADATA_FOLDER).is_dir() and not folder.name
     if folder.receives and any(marker_path(copy, folder).exists() for copy in moved):
@@ -89,11 +78,10 @@ def is_exact_copy(original: Path, copy: Path) -> bool:
 
 def move_records(store: Store, old: WorkingCopy, new: WorkingCopy) -> None:
     """Save a working copy under its new path. Raises `OSError`."""
-    if old.staging:
-        new.staging = replace(old.staging, path=new.metadata + old.staging.path.removeprefix(old.metadata))
-        if old.staging_path != new.staging_path:
-            store.stagings.pop(str(old.staging_path), None)
-            remove_tree(old.staging_path)  # It has moved with the folder, or is downloaded again.
+    if old.staging and old.staging_path != new.staging_path:
+        store.stagings.pop(str(old.staging_path), None)
+        remove_tree(old.staging_path)  # It has moved with the folder, or is downloaded again.
+    store.database.put_copy(new)
     store.index.move(new, old.top)
 
 

@@ -152,7 +152,7 @@ class FolderReports:
                     report.missing.extend(
                         f"{live.copy.path}/{path}" if is_folder else live.copy.path for path in unfinished
                     )
-                if live.copy in self._hooks.running:
+                if live.copy.id in self._hooks.running:
                     report = replace(report, command_runs_for=live.copy.name)
                 if folder.name:
                     report = replace(report, name=name, reason_code=status.code, reason=status.message)

@@ -166,7 +166,7 @@ class Rollout:
         if status.state is SyncState.BLOCKED:
             return "failed", reason
         if live is not None and isinstance(live.step, RunHook):
-            if live.copy in self._hooks.running:
+            if live.copy.id in self._hooks.running:
                 return "fetching", "the command is still running"
             return "fetching", "waiting for an earlier command"
         # Unpublished local changes do not delay a rollout, and their file names are not reported.

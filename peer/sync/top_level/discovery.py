@@ -12,6 +12,7 @@ from cluster.api.tasks import KeyedLocks
 from peer.home.records import FolderConfig, GroupKey
 from peer.paths import METADATA_FOLDER
 from peer.sync.scan.scanner import Scanner
+from peer.sync.state import transitions
 from peer.sync.state.copies import LiveCopy, WorkingCopies
 from peer.sync.state.local_state import LocalState
 from peer.tracker.agent import TrackerAgent
@@ -56,7 +57,8 @@ class TopLevel:
         if folder.name:
             if not has_member(copies.at(folder.path)):
                 live = copies.create(folder.group, folder.name, Path(folder.path))
-                live.copy.synced_as, live.local = folder.name, LocalState()
+                live.apply(transitions.join_folder, folder.name)
+                live.local = LocalState()
                 self._scanner.schedule(live, [live.copy.top])
         elif view.is_loaded:
             for head in heads:

@@ -10,8 +10,6 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from msgspec.structs import replace
-
 from cluster.api.durable_files import sync_open_folder
 from cluster.api.tasks import finish_even_if_cancelled, finish_in_thread
 from peer.home.records import WorkingCopy
@@ -27,7 +25,7 @@ from peer.sync import errors
 from peer.sync.planning.situation import Move, SetAside, Situation
 from peer.sync.private_paths import require_safe_name
 from peer.sync.scan.scanner import Scanner
-from peer.sync.state import folder_settings
+from peer.sync.state import folder_settings, transitions
 from peer.sync.state.copies import LiveCopy, WorkingCopies
 from peer.sync.state.metadata import is_disk_unavailable
 from trimaran.errors import ConflictError, TrimaranError
@@ -103,7 +101,7 @@ class Renames:
             is_deleted = not copy.exists() and not os.path.lexists(copy.folder / name)
             if folder is not None and is_deleted:
                 return False
-            live.recover(self._store)
+            live.recover()
             has_file = any(any(unchanged_entries(copy, self._store, top)) for top in (copy.top, name))
             return not has_file and (self._store.index.has_rows(copy) or os.path.lexists(copy.folder / name))
 
@@ -128,7 +126,7 @@ class Renames:
             if sqlite_files.is_side_file(copy.path) or sqlite_files.is_side_file(new_path):
                 message = "SQLite would take it for a part of a local database"
                 raise ConflictError(message, code="rename-blocked")
-            folder_settings.carry_over(self._store.database, copy, replace(copy, path=new_path), folder)
+            folder_settings.carry_over(self._store.database, copy, transitions.rename(copy, name), folder)
             must_move = copy.exists() and copy.top != name
             if must_move and self._store.index.has_rows(copy):
                 with Tree(copy.folder) as tree:
@@ -136,15 +134,17 @@ class Renames:
                     sync_open_folder(tree.root)
                 log.info("renamed %r to %r", copy.path, name)
 
+        def save() -> None:
+            with live.committing(None, transitions.keep) as renamed:
+                self._store.index.move(renamed, old_top)
+
         async def rename_and_record() -> None:
             async with live.lock:
                 await asyncio.to_thread(rename)
-                # The next update finds the issues again, and the patterns may select other files under the new name.
-                copy.is_complete &= not (copy.issues or copy.selection.has_name)
-                copy.path, copy.issues, copy.hook_output = new_path, {}, frozenset()
+                live.apply(transitions.rename, name)  # The files have moved, even if that cannot be saved.
                 self._copies.reindex(live)
                 if live.is_saved:
-                    await asyncio.to_thread(self._store.index.move, copy, old_top)
+                    await asyncio.to_thread(save)
 
         if folder is not None:
             await self._copies.forget_excluded_deletions(live, folder, new_top=name)
@@ -165,5 +165,5 @@ class Renames:
 
     async def _detach(self, live: LiveCopy) -> None:
         """Take a working copy out of its synced folder, so that the group cannot move the user's own files."""
-        live.copy.has_own_name = True
+        live.apply(transitions.detach)
         await self._copies.save(live)

@@ -21,6 +21,7 @@ from peer.home.state_db import StateDatabase
 from peer.storage.atomic import remove_tree
 from peer.storage.index import Index
 from peer.storage.staging import Staging
+from peer.sync.state import transitions
 from testkit.files import disk_space, names, random_file, read
 from testkit.peers.devices import Device, Devices, fails, fast
 from testkit.tls import ca_file
@@ -409,7 +410,7 @@ async def test_background_work_continues_on_a_full_disk(
         agent.cache.set_peers("boats", f"{number:064}", [peer])
     await until(lambda: "the setting known could not be saved: No space left" in caplog.text)
     (live,) = engine.sync.copies
-    live.copy.hook_mark = "too long for the existing pages" * 5_000
+    live.apply(transitions.finish_hook, "too long for the existing pages" * 5_000, frozenset())
     await engine.sync.copies.save_if_possible(live)
     assert "not saved: boats/hull.bin: No space left" in caplog.text
     assert f"{199:064}".encode() not in (database.setting("known") or b"")

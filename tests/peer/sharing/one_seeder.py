@@ -137,7 +137,8 @@ async def piece_server(
         with closing(FileThreads(2)) as threads:
             await hasher.run(threads, 1)
         manifest = manifest_from_tree("folder", apply_changes({}, {}, hasher.rows)[0])
-        store.index.apply_row_changes(copy, hasher.rows, saves_copy=True)
+        store.database.put_copy(copy)
+        store.index.apply_row_changes(copy, hasher.rows)
         store.save_manifest(manifest)
         (tmp_path / manifest.id).write_bytes(manifest.encode_root())
         swarm, swarms = Swarm(peer_id, copy.group, manifest.id, manifest.pieces), swarms or Swarms()

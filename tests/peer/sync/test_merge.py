@@ -26,6 +26,7 @@ from peer.sync.planning.next_version import (
     next_manifest,
     rebase,
 )
+from peer.sync.state import transitions
 from testkit.peers.manifests import Content, Shared
 
 ALL = Selector(Selection())
@@ -139,11 +140,10 @@ def test_a_move_that_an_update_took_for_a_deletion_loses_no_content() -> None:
     relocated = "top/a/x.conflict-me-2026-01-01"
     wanted[relocated] = replace(wanted[relocated], source_stamp=1)
     index = Mock(rows_around=lambda *_: rows)
-    copy = Mock(outstanding=frozenset())
-    assert drop_superseded_files(index, copy, rows, wanted, Mock(return_value=None), {"top/a/x"})
+    live = Mock()
+    assert drop_superseded_files(live, rows, wanted, Mock(return_value=None), {"top/a/x"})
     # The original is in the base and has no row now, so a plan after a crash must not skip it.
-    assert copy.outstanding == {"top/a/x", relocated}
-    assert index.apply_row_changes.call_args.kwargs == {"saves_copy": True}
+    assert live.commit.call_args.args[1:] == (transitions.add_outstanding, {"top/a/x", relocated})
 
     changes = dict.fromkeys(rows) | rows_of({"b/x": b"mine"})
     after, updates = apply_changes(wanted, rows, changes)

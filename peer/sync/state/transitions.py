@@ -1,0 +1,304 @@
+"""Every change to a `WorkingCopy`, as a pure function from the old record to the new one.
+
+`LiveCopy.apply` makes a transition in memory. `LiveCopy.commit` first saves it together with index rows, so a failed
+write changes neither. A transition may run twice and in any thread.
+
+The merge base has four states, which `base` and `outstanding` encode:
+
+    none        `base` is None.
+    unchecked   `outstanding` is None: any row may differ from the base, so the next update looks at every path.
+    lagging     Only the `outstanding` paths differ.
+    complete    No path is outstanding.
+
+    transition                  from                 to
+    advance_base                any                  lagging or unchecked, at the new version
+    finish_update               lagging, unchecked   complete, unless a path has failed or was left out
+    finish_switch               unchecked            complete, at the checked version
+    finish_publish              any                  complete if all files were published, or else the same state
+    add_outstanding             complete, lagging    lagging
+    recheck                     any with a base      unchecked
+    retry_skipped_paths         any with a base      unchecked if a path was skipped
+    bind_to_share               any                  none, unless the new share has the same content
+    unbind                      any                  none
+
+Three operations can be under way, and each has its own field:
+
+    request     set_request -> end_request or finish_update
+    pending     begin_publish -> accept_publish -> finish_publish, or abandon_publish at any point
+    staging     begin_download -> begin_switch -> end_download
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from msgspec.structs import replace
+
+from cluster.api import types as t
+from peer.home.records import (
+    GetRequest,
+    MetadataPlace,
+    PathIssue,
+    PendingPublish,
+    PendingSwitch,
+    Selection,
+    ShareRequest,
+    StagingRecord,
+    WorkingCopy,
+)
+from peer.tracker.group_view import position_of
+
+# --- The share ---
+
+
+def record_listing(copy: WorkingCopy, head: t.FileView, era: int) -> WorkingCopy:
+    """Take over what can change without a new version: the name, the editors, the era and the version's number."""
+    copy = replace(copy, name=head.name, era=era, is_removed=False)
+    if copy.base is None:
+        return replace(copy, bound_to=head)
+    is_head = position_of(copy.base) == position_of(head)
+    return replace(copy, base=head if is_head else replace(copy.base, editors=head.editors))
+
+
+def record_removal(copy: WorkingCopy) -> WorkingCopy:
+    """Note that the share was deleted. Its skipped paths must no longer count against the group's limit."""
+    return replace(retry_skipped_paths(copy), is_removed=True)
+
+
+def bind_to_share(copy: WorkingCopy, head: t.FileView, era: int, *, has_content: bool) -> WorkingCopy:
+    """Switch to another share. `has_content` says that its head has the manifest of the old base."""
+    copy = replace(
+        copy,
+        share_id=head.file_id,
+        name=head.name,
+        bound_to=head,
+        era=era,
+        is_removed=False,
+        is_pinned=False,
+        is_dismissed=False,
+    )
+    if has_content:
+        return replace(copy, base=head)
+    return replace(copy, base=None, outstanding=None, is_source=False, selection=Selection(), issues={})
+
+
+def continue_lost_share(copy: WorkingCopy, share_id: int) -> WorkingCopy:
+    """Switch to the share that another device has created from a lost one. The base is a part of its history."""
+    return replace(copy, share_id=share_id)
+
+
+def unbind(copy: WorkingCopy) -> WorkingCopy:
+    """Leave a lost share. All rows must be deleted with this transition."""
+    return replace(copy, share_id=0, base=None, outstanding=None)
+
+
+def adopt(copy: WorkingCopy, version: t.FileView) -> WorkingCopy:
+    """Take a version that equals the existing files as the base."""
+    return replace(copy, base=version, outstanding=frozenset())
+
+
+# --- The path ---
+
+
+def join_folder(copy: WorkingCopy, name: str) -> WorkingCopy:
+    """Belong to the synced folder of the share `name` at this path, or to no such folder for ""."""
+    return replace(copy, synced_as=name)
+
+
+def detach(copy: WorkingCopy) -> WorkingCopy:
+    """Keep the name on disk from now on, and leave the group folder."""
+    return replace(copy, has_own_name=True)
+
+
+def share_as(copy: WorkingCopy, name: str) -> WorkingCopy:
+    """Note the name that the user has chosen for the share. If the path has another one, it keeps that."""
+    return replace(copy, has_own_name=copy.top != name)
+
+
+def rename(copy: WorkingCopy, name: str) -> WorkingCopy:
+    """Take another name on disk. A group folder's patterns may select other files under that name."""
+    renamed = replace(retry_skipped_paths(copy), path=str(copy.folder / name), hook_output=frozenset())
+    return recheck(renamed) if copy.selection.has_name or not copy.is_complete else renamed
+
+
+def move_with_folder(copy: WorkingCopy, old_folder: str, new_folder: str) -> WorkingCopy:
+    """Follow the synced folder to its new path. The hook runs again there."""
+    moved = replace(
+        retry_skipped_paths(copy) if copy.is_complete else recheck(copy),
+        path=new_folder + copy.path.removeprefix(old_folder),
+        deleted_at=None,
+        issues={},
+        hook_output=frozenset(),
+    )
+    if copy.staging is None:
+        return moved
+    staging_path = moved.metadata + copy.staging.path.removeprefix(copy.metadata)
+    return replace(moved, staging=replace(copy.staging, path=staging_path))
+
+
+def note_deleted(copy: WorkingCopy, deleted_at: float | None) -> WorkingCopy:
+    """Note the Unix time at which the path was found missing, or with None that it is back."""
+    return replace(copy, deleted_at=deleted_at)
+
+
+def place_metadata(copy: WorkingCopy, place: MetadataPlace) -> WorkingCopy:
+    """Choose the place of the metadata directory. An unfinished download keeps its place."""
+    return copy if copy.staging else replace(copy, metadata_place=place)
+
+
+def note_marker(copy: WorkingCopy, manifest_id: str) -> WorkingCopy:
+    return replace(copy, marked_base=manifest_id)
+
+
+# --- Commands ---
+
+
+def set_request(copy: WorkingCopy, request: GetRequest | ShareRequest | None) -> WorkingCopy:
+    return replace(copy, request=request)
+
+
+def end_request(copy: WorkingCopy) -> WorkingCopy:
+    return replace(copy, request=None)
+
+
+def pin(copy: WorkingCopy) -> WorkingCopy:
+    return replace(copy, is_pinned=True)
+
+
+def start_afresh(copy: WorkingCopy) -> WorkingCopy:
+    """Unpin the version, and try the skipped paths again, because the user has repeated `sync add`."""
+    return replace(recheck(copy) if copy.issues else copy, is_pinned=False)
+
+
+def set_mass_deletion(copy: WorkingCopy, answers: dict[str, bool]) -> WorkingCopy:
+    return replace(copy, mass_deletion=answers)
+
+
+# --- Publishing ---
+
+
+def mark_source(copy: WorkingCopy, *, is_source: bool = True) -> WorkingCopy:
+    return replace(copy, is_source=is_source)
+
+
+def begin_publish(copy: WorkingCopy, pending: PendingPublish) -> WorkingCopy:
+    return replace(copy, pending=pending)
+
+
+def accept_publish(copy: WorkingCopy, version: t.FileView) -> WorkingCopy:
+    """Remember the trackers' response, in case a full disk delays `finish_publish`."""
+    return replace(copy, pending=replace(copy.pending, accepted=version)) if copy.pending else copy
+
+
+def abandon_publish(copy: WorkingCopy) -> WorkingCopy:
+    return replace(copy, pending=None)
+
+
+def finish_publish(copy: WorkingCopy, version: t.FileView, *, is_whole: bool) -> WorkingCopy:
+    """Make a version that was published here the base. If `is_whole`, all of it is on disk."""
+    copy = replace(
+        copy,
+        base=version,
+        pending=None,
+        share_id=version.file_id,
+        name=version.name,
+        era=version.era,
+        is_removed=False,
+        is_pinned=False,
+    )
+    if not is_whole:
+        return copy
+    return replace(copy, outstanding=frozenset(), is_dismissed=False, selection=Selection(), issues={})
+
+
+# --- Updating ---
+
+
+def recheck(copy: WorkingCopy) -> WorkingCopy:
+    """Ask for an update that compares every path with the base."""
+    return replace(copy, outstanding=None)
+
+
+def retry_skipped_paths(copy: WorkingCopy) -> WorkingCopy:
+    return replace(recheck(copy), issues={}) if copy.issues else copy
+
+
+def add_outstanding(copy: WorkingCopy, paths: Iterable[str]) -> WorkingCopy:
+    """Note that the rows of these paths no longer come from the base."""
+    return copy if copy.outstanding is None else replace(copy, outstanding=copy.outstanding.union(paths))
+
+
+def advance_base(
+    copy: WorkingCopy, version: t.FileView, outstanding: frozenset[str] | None, issues: dict[str, PathIssue]
+) -> WorkingCopy:
+    """Take a version as the base while its files arrive. Only `finish_update` makes the working copy complete."""
+    return replace(copy, base=version, outstanding=outstanding or None, issues=issues)
+
+
+def finish_update(
+    copy: WorkingCopy, selection: Selection, request: GetRequest | None, *, is_complete: bool
+) -> WorkingCopy:
+    """Record which part of the base has arrived. `request` is the `get` that has ended, if there was one."""
+    copy = replace(copy, selection=selection, outstanding=frozenset() if is_complete else copy.outstanding)
+    if request is None:
+        return copy
+    # Another command may have replaced the request meanwhile.
+    return replace(end_request(copy) if copy.request is request else copy, is_pinned=request.is_pinned)
+
+
+def finish_hook(copy: WorkingCopy, mark: str, output: frozenset[str]) -> WorkingCopy:
+    """Record a run of the hook, and the paths that it has written. `mark` is "" unless it has succeeded."""
+    return replace(copy, hook_mark=mark, hook_output=output)
+
+
+# --- Downloading ---
+
+
+def begin_download(copy: WorkingCopy, file_system: str) -> WorkingCopy:
+    return replace(copy, staging=StagingRecord(str(copy.staging_path.relative_to(copy.folder)), file_system))
+
+
+def note_progress(copy: WorkingCopy, done_bytes: int) -> WorkingCopy:
+    return replace(copy, staging=replace(copy.staging, done_bytes=done_bytes)) if copy.staging else copy
+
+
+def limit_download(copy: WorkingCopy, bytes_per_second: int) -> WorkingCopy:
+    return replace(copy, bytes_per_second_max=bytes_per_second)
+
+
+def pause_download(copy: WorkingCopy) -> WorkingCopy:
+    return replace(copy, is_paused=True)
+
+
+def resume_download(copy: WorkingCopy) -> WorkingCopy:
+    return replace(copy, is_paused=False, is_dismissed=False)
+
+
+def dismiss_download(copy: WorkingCopy) -> WorkingCopy:
+    """Note that the user has cancelled an automatic download. If it was the first, the share is skipped."""
+    return replace(copy, is_dismissed=copy.base is None)
+
+
+def begin_switch(copy: WorkingCopy, switch: PendingSwitch) -> WorkingCopy:
+    assert copy.staging is not None
+    return replace(copy, staging=replace(copy.staging, switch=switch))
+
+
+def finish_switch(copy: WorkingCopy, inode: int | None) -> WorkingCopy:
+    """Resolve a switch that a crash has interrupted. `inode` is that of the working copy's path, if it exists."""
+    assert copy.staging is not None and copy.staging.switch is not None
+    switch = copy.staging.switch
+    copy = replace(copy, staging=replace(copy.staging, switch=None))
+    if copy.is_complete or inode != switch.inode:
+        return copy
+    return replace(copy, base=switch.version, selection=switch.selection, outstanding=frozenset(), issues={})
+
+
+def end_download(copy: WorkingCopy) -> WorkingCopy:
+    """Forget the staging folder, which has been deleted."""
+    return replace(copy, staging=None, is_paused=False, bytes_per_second_max=0)
+
+
+def keep(copy: WorkingCopy) -> WorkingCopy:
+    """Change nothing. This lets `LiveCopy.commit` save only rows."""
+    return copy
