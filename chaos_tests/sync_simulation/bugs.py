@@ -80,7 +80,7 @@ BUGS: Final = {
     "merge-drops-a-side": Bug("surviving_entries", _ignore_our_side, "lost edit", 13),
     "withdrawn-base-is-merged": Bug("_may_be_withdrawn", lambda *_: False, "withdrawn content returned", 64),
     "hangs-go-unnoticed": Bug("_is_idle", lambda *_: True, "false health", 8),
-    "mirror-rolls-back": Bug("_is_rollback", lambda *_: False, "bad deployment", 123),
+    "mirror-rolls-back": Bug("is_rollback", lambda *_: False, "bad deployment", 123),
     "rollback-is-not-detected": Bug("_is_position_lost", lambda *_: False, "no liveness", 33),
     "stamps-are-reused": Bug("next_lineage", _ignore_the_timeline, "lost edit", 13),
 }

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from peer.errors import is_transient, translate_system_error
-from peer.sync.planning.planner import REMOVED
 from peer.sync.planning.situation import Status
+from peer.sync.planning.statuses import REMOVED
 from trimaran.errors import TrimaranError, UnfinishedError
 from trimaran.reports import SyncState
 

@@ -28,14 +28,9 @@ from peer.supervision.watchdog import ALL_FOLDERS
 from peer.sync import errors
 from peer.sync.failures import as_trimaran_error, status_after
 from peer.sync.planning import situation as s
-from peer.sync.planning.planner import (
-    PAUSED,
-    STARTING,
-    SYNCING,
-    compute_sync_status,
-    missing_versions,
-    next_step,
-)
+from peer.sync.planning.planner import compute_sync_status, next_step
+from peer.sync.planning.statuses import PAUSED, STARTING, SYNCING
+from peer.sync.planning.versions import missing_versions
 from peer.sync.receive.check import FINAL_CODES
 from peer.sync.receive.manifest_search import ManifestSearch
 from peer.sync.state import transitions

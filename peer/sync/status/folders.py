@@ -23,9 +23,10 @@ from peer.paths import METADATA_FOLDER, base_name, conflict_original_path, is_ho
 from peer.storage.plan import Selector
 from peer.storage.threads import Author, FileThreads
 from peer.sync.exec_hooks.hooks import Hooks
-from peer.sync.planning.modes import why_mode_is_unsupported
-from peer.sync.planning.planner import FOLDER_PAUSED, STARTING, SYNCED_ELSEWHERE, SYNCING, has_version
 from peer.sync.planning.situation import Presence, Status
+from peer.sync.planning.statuses import FOLDER_PAUSED, STARTING, SYNCED_ELSEWHERE, SYNCING
+from peer.sync.planning.targets import why_mode_is_unsupported
+from peer.sync.planning.versions import has_version
 from peer.sync.reconciler import Reconciler
 from peer.sync.state.copies import LiveCopy, WorkingCopies
 from peer.sync.status.questions import QUESTIONS, open_questions

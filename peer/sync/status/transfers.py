@@ -19,8 +19,8 @@ from peer.sharing.offers import Offers
 from peer.storage import index
 from peer.swarm.swarm import Swarm, Swarms
 from peer.sync import errors
-from peer.sync.planning.planner import has_version
 from peer.sync.planning.situation import Presence, Status
+from peer.sync.planning.versions import has_version
 from peer.sync.reconciler import Reconciler
 from peer.sync.state.copies import LiveCopy, WorkingCopies
 from peer.tracker.agent import TrackerAgent

@@ -1,0 +1,144 @@
+"""Chooses the version that a working copy builds on, from the share's history.
+
+A version is *listed* while it is in the trackers' history, *held* if this device has and offers its manifest, and
+*lost* if a restore of the trackers has dropped it. Lineages are sets, so each version is included in the base and has
+nothing new, includes the base and can replace it, or has diverged from it. Only a two-way folder merges in the last
+case. The other modes follow the head, and wait if it lacks their base.
+"""
+
+from __future__ import annotations
+
+from cluster.api import types as t
+from peer.home.records import FolderConfig, WorkingCopy
+from peer.sync.planning.situation import (
+    MergeVersions,
+    Presence,
+    Situation,
+)
+from peer.tracker.group_view import position_of
+
+
+def has_version(copy: WorkingCopy, version: t.FileView) -> bool:
+    """Whether a version is the working copy's base. Some of its files may have yet to arrive."""
+    return copy.base is not None and position_of(copy.base) == position_of(version)
+
+
+def target_version(situation: Situation) -> t.FileView | None:
+    """Return the version that a working copy should have as its base, or None if none is available yet.
+
+    For a two-way folder, that is the newest held version that includes the base. For any other, it is the head.
+    """
+    folder, head, base = situation.folder, situation.head, situation.copy.base
+    if folder is None or folder.mode != "two-way" or head is None or situation.copy.is_pinned:
+        return head
+    held = _held_versions(situation, head)
+    if base is None:
+        return next(iter(held), None) if head.parent_id else head
+    successor = next((version for version in held if version.includes(base)), None)
+    if not _may_be_withdrawn(situation, base):
+        return successor or base
+    # Building on the base would publish its content again. If an absent version still has some of its files, any other
+    # one would move them to the trash, from where they are not served.
+    if (replacement := replacement_of_base(situation)) is not None:
+        if replacement in held:
+            return replacement
+        return successor if position_of(replacement) in situation.unavailable else None
+    return next((version for version in held if position_of(version) > position_of(base)), None)
+
+
+def missing_versions(situation: Situation) -> list[t.FileView]:
+    """Return the listed versions whose manifests should be fetched, newest first.
+
+    A two-way folder needs those that neither the base nor a held version includes, and the base's `replacement_of_base`. A
+    share that has only one version leaves no choice, so its first update fetches the manifest.
+    """
+    copy, folder, head = situation.copy, situation.folder, situation.head
+    if head is None or copy.is_pinned:
+        return []
+    if folder is None or folder.mode != "two-way":
+        # Peers exchange content within the swarm of one version. An author who receives nothing must therefore
+        # hold the head, in case the two-way folders have merged its version before downloading the files.
+        is_author = copy.base is not None and copy.base.shared_by == situation.user
+        is_synced = any(version.is_automatic for version in situation.history or [head])
+        is_needed = is_author and is_synced and not (folder and folder.receives)
+        return [head] if is_needed and position_of(head) not in situation.held else []
+    if not (copy.base or head.parent_id) or not _is_wanted(situation, folder, head):
+        return []
+    known = [copy.base] if copy.base else []
+    missing: list[t.FileView] = []
+    replacement = replacement_of_base(situation)
+    for version in reversed(situation.history or [head]):
+        is_known = any(other.includes(version) for other in known)
+        if version is replacement or not (is_known or 0 < folder.max_size_bytes < version.size_bytes):
+            (known if position_of(version) in situation.held else missing).append(version)
+    return missing
+
+
+def due_merge(situation: Situation, head: t.FileView, ours: t.FileView) -> MergeVersions | None:
+    """Return the step that merges a held version which `ours` lacks, or that lists the changes of `ours` again."""
+    for theirs in _held_versions(situation, head):
+        if not ours.includes(theirs):
+            return MergeVersions(head.version_id, position_of(ours), position_of(theirs))
+    # A version that the trackers have lost has no swarm, so it cannot wait for a successor that is unavailable.
+    absent = situation.unavailable if _is_lost(situation, ours) else ()
+    for version in reversed(situation.history or [head]):
+        if version.includes(ours) and position_of(version) not in absent:
+            return None
+    return MergeVersions(head.version_id, position_of(ours), position_of(ours))
+
+
+def replacement_of_base(situation: Situation) -> t.FileView | None:
+    """Return the oldest listed version that includes a base which may be withdrawn, if there is one.
+
+    Only its manifest shows which files of the base were not withdrawn. Any editor can list the others in a later one.
+    """
+    base = situation.copy.base
+    if base is None or not _may_be_withdrawn(situation, base):
+        return None
+    return next((version for version in situation.history or () if version.includes(base)), None)
+
+
+def is_rollback(situation: Situation, head: t.FileView) -> bool:
+    """Whether `head` lacks the changes of the base, and nobody has chosen that.
+
+    A withdrawal is deliberate, and so is a version that a member has published by hand since the base.
+    """
+    copy, history = situation.copy, situation.view.history(head.file_id) or [head]
+    if copy.base is None or copy.is_removed or head.includes(copy.base):
+        return False
+    if _may_be_withdrawn(situation, copy.base) and not _is_lost(situation, copy.base):
+        return False
+    return all(version.is_automatic or position_of(version) <= position_of(copy.base) for version in history)
+
+
+def _may_be_withdrawn(situation: Situation, base: t.FileView) -> bool:
+    """Whether the base has left the history, and was neither provably just pruned, nor lost and not yet republished."""
+    history = situation.history
+    if history is None or situation.is_listed(base):
+        return False
+    if _is_lost(situation, base) and not any(version.includes(base) for version in history):
+        return False
+    return history[-1].withdrawn_revision > base.version_id
+
+
+def _is_lost(situation: Situation, version: t.FileView) -> bool:
+    """Whether a version of this device was lost in a restore, as opposed to being listed, pruned or withdrawn."""
+    is_known = position_of(version) in situation.held or version.file_id != situation.copy.share_id
+    return is_known and not situation.is_listed(version)
+
+
+def _held_versions(situation: Situation, head: t.FileView) -> list[t.FileView]:
+    """Return the listed versions that a two-way folder can merge, newest first. Other folders merge none."""
+    if situation.folder is None or situation.folder.mode != "two-way":
+        return []
+    return [
+        version for version in reversed(situation.history or [head]) if position_of(version) in situation.held
+    ]
+
+
+def _is_wanted(situation: Situation, folder: FolderConfig, head: t.FileView) -> bool:
+    """Whether a two-way folder wants the head. Otherwise the planner reports why it is skipped."""
+    if situation.copy.is_dismissed or situation.disk.presence is Presence.DELETED:
+        return False
+    is_left_out = 0 < folder.max_size_bytes < head.size_bytes or head.version_id <= folder.since_revision
+    return has_version(situation.copy, head) or not is_left_out
