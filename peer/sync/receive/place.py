@@ -233,7 +233,7 @@ class Placer:
         live, label = job.live, job.copy.label
         live.apply(transitions.finish_update, job.selection_on_disk(work), None, is_complete=not failed)
         staged = (allocated_bytes(live.copy.staging_path, content) for content in unplaced_content(work))
-        if failed and await asyncio.to_thread(any, staged):
+        if len(failed) > 0 and await asyncio.to_thread(any, staged):
             await self._copies.save(live)  # The next attempt places these files without a download.
         else:
             await self._copies.discard_download(live)

@@ -717,19 +717,19 @@ async def test_a_share_that_is_lost_while_a_device_binds_to_it_does_not_count_as
     await ana.sync.add(SHARE, write(directory_of(ana), plan="monday"))
     await until_current(ana)
     await ana.stop()
-    changing_base, is_restored = WorkingCopies.changing_base, asyncio.Event()
+    rebinding, is_restored = WorkingCopies.rebinding, asyncio.Event()
 
     @asynccontextmanager
     async def restore_first(copies: WorkingCopies, live: LiveCopy) -> AsyncIterator[None]:
-        monkeypatch.setattr(WorkingCopies, "changing_base", changing_base)
+        monkeypatch.setattr(WorkingCopies, "rebinding", rebinding)
         era = live.view.era
         devices.trackers.restore(snapshot)
         await until(lambda: live.view.era != era and live.view.is_loaded)
-        async with changing_base(copies, live):
+        async with rebinding(copies, live):
             yield
         is_restored.set()
 
-    monkeypatch.setattr(WorkingCopies, "changing_base", restore_first)
+    monkeypatch.setattr(WorkingCopies, "rebinding", restore_first)
     await ben.sync.add(SHARE, directory_of(ben))
     await until(is_restored.is_set)
     await ana.start()

@@ -7,8 +7,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from peer.sync.top_level.deletion import Deletions
 
+from peer.sync.commands.deselection import Deselection
 from testkit.files import arrives, read, write
 from testkit.peers.devices import Device, Devices, fails
 from testkit.waiting import until
@@ -95,7 +95,7 @@ async def test_deselecting_keeps_a_late_write_through_an_open_file(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     _, ben = await synced_pair(devices, tmp_path)
-    bens, trash_unchanged = tmp_path / "bens/work", Deletions.trash_unchanged
+    bens, trash_unchanged = tmp_path / "bens/work", Deselection.trash_unchanged
 
     async def trash_and_write(*arguments: Any, **options: Any) -> object:
         with (bens / "raw/notes").open("a") as file:
@@ -103,7 +103,7 @@ async def test_deselecting_keeps_a_late_write_through_an_open_file(
             file.write(" yet")
         return trashed
 
-    monkeypatch.setattr(Deletions, "trash_unchanged", trash_and_write)
+    monkeypatch.setattr(Deselection, "trash_unchanged", trash_and_write)
     await ben.sync.select("boats/work", bens, remove=["raw"])
     assert [path.read_text() for path in bens.glob(".trimaran/trash/*")] == ["none yet"]
 

@@ -61,6 +61,7 @@ async def pair(devices: Devices, tmp_path: Path) -> Pair:
     return pair
 
 
+@pytest.mark.smoke
 async def test_edits_to_different_files_all_arrive(pair: Pair) -> None:
     write(pair.bens, {"budget.csv": "ben's", "photos/b.jpg": "b", "photos/a.jpg": None})
     write(pair.anas, {"brief.txt": "ana's"})
@@ -68,6 +69,7 @@ async def test_edits_to_different_files_all_arrive(pair: Pair) -> None:
     assert (await pair.ana.rollout("boats/campaign", wait=True, timeout_seconds=30)).done == 2
 
 
+@pytest.mark.smoke
 async def test_concurrent_edits_of_one_file_leave_a_conflict_copy_everywhere(pair: Pair) -> None:
     await pair.ben.stop()
     write(pair.bens, {"brief.txt": "ben's"})
