@@ -56,7 +56,7 @@ def with_options(saved: FolderConfig, given: Mapping[str, Any], reset: Iterable[
 
 def describe_changes(old: FolderOptions, new: FolderOptions) -> tuple[str, ...]:
     """Return a line for each option that a command has removed or set."""
-    before, after = old.flags(), new.flags()
+    before, after = dict.fromkeys(old.flags()), dict.fromkeys(new.flags())
     return (
         *(f"Removed {flag}" for flag in before if flag not in after),
         *(f"Set {flag}" for flag in after if flag not in before),
@@ -230,4 +230,5 @@ def _without_negations(patterns: Iterable[str]) -> tuple[str, ...]:
 
 def _joined(earlier: Sequence[str], later: Sequence[str]) -> tuple[str, ...]:
     """Return both lists of patterns as one. The later ones come last, because the last match decides."""
-    return (*(pattern for pattern in earlier if pattern not in later), *later)
+    repeated = set(later)
+    return (*(pattern for pattern in earlier if pattern not in repeated), *later)

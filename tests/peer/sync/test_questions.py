@@ -7,9 +7,10 @@ from pathlib import Path
 
 import pytest
 
+from peer.patterns import PATTERNS_MAX
 from testkit.files import arrives, write
 from testkit.peers.devices import Device, Devices, fails
-from testkit.waiting import until
+from testkit.waiting import eventually, until
 from trimaran.reports import Answer, SyncState
 
 SHARE = "boats/work"
@@ -93,3 +94,16 @@ async def test_an_answer_leaves_a_pinned_version_alone(devices: Devices, tmp_pat
     await ana.until_asked("secrets", 1)
     await ana.sync.answer(SHARE, "ignore")
     await ana.until_skipped("work", "pinned")
+
+
+@pytest.mark.parametrize("answer", ["ignore", "share"])
+async def test_an_answer_covers_any_number_of_paths(devices: Devices, tmp_path: Path, answer: Answer) -> None:
+    secrets = {f"sites/[{number}] .env": "PORT=1" for number in range(PATTERNS_MAX + 1)}
+    ana, anas = await devices.add("ana"), write(tmp_path / "anas", secrets)
+    await ana.sync.add(SHARE, anas)
+    await ana.until_asked("secrets", len(secrets))
+    await ana.sync.answer(SHARE, answer)
+    write(anas, later="later")
+    expected = {"later", *secrets} if answer == "share" else {"later"}
+    await eventually(lambda: ana.file_paths(SHARE), lambda paths: set(paths) == expected)
+    await ana.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
