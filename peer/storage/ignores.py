@@ -70,8 +70,15 @@ class Ignores:
 
     def covers(self, path: str, *, is_folder: bool = False) -> bool:
         """Whether `check` rejects a path or a directory above it."""
-        parts = sorted(with_ancestors([path]))
-        return any(self.check(part, is_folder=is_folder or part != path) for part in parts)
+        return any(self._issues_along(path, is_folder=is_folder))
+
+    def is_ignored(self, path: str, *, is_folder: bool) -> bool:
+        """Like `covers`, but False for a path that is only withheld."""
+        return any(issue not in (None, WITHHELD) for issue in self._issues_along(path, is_folder=is_folder))
+
+    def _issues_along(self, path: str, *, is_folder: bool) -> Iterator[PathIssue | None]:
+        for part in sorted(with_ancestors([path])):
+            yield self.check(part, is_folder=is_folder or part != path)
 
     def private_paths(self, path: str) -> Iterator[str]:
         """Yield the entries at or below a path that `check` rejects, or that cannot be examined.

@@ -1,26 +1,19 @@
-"""The steps that change which share or base a working copy has, without transferring files."""
+"""The steps that change which share a working copy belongs to, without transferring files."""
 
 from __future__ import annotations
 
 import asyncio
 from dataclasses import dataclass
 from functools import partial
-from pathlib import Path
-from typing import Final
-
-from msgspec.structs import replace
 
 from cluster.api import types as t
 from cluster.api.tasks import finish_in_thread
 from peer.download.downloads import Downloads
-from peer.errors import is_transient, translated_errors
+from peer.errors import translated_errors
 from peer.sharing.offers import Offers
 from peer.storage.index import ContentScope, RowChanges
-from peer.storage.plan import FOLDER_ROW, Selector
-from peer.storage.scanner import scan
 from peer.storage.store import Store
 from peer.sync.planning.situation import (
-    Adopt,
     MergeVersions,
     Publish,
     Rebind,
@@ -29,18 +22,13 @@ from peer.sync.planning.situation import (
     Situation,
     Update,
 )
-from peer.sync.private_paths import saved_scan_options
 from peer.sync.publish.divergent import DivergentVersions, reject_withdrawn_files
-from peer.sync.publish.hashing import Hashing, build_manifest
 from peer.sync.scan.scanner import Scanner
 from peer.sync.state import folder_settings, transitions
 from peer.sync.state.copies import LiveCopy, Transition, WorkingCopies
 from peer.tracker.agent import TrackerAgent
 from peer.tracker.group_view import position_of
-from trimaran.errors import ConflictError, TrimaranError, UnavailableError
-
-# How often adoption is retried after a transient error, before the files are merged without a base.
-ADOPTION_RETRIES: Final = 4
+from trimaran.errors import ConflictError
 
 
 @dataclass(eq=False)
@@ -51,7 +39,6 @@ class Binder:
     _downloads: Downloads
     _copies: WorkingCopies
     _scanner: Scanner
-    _hashing: Hashing
     _divergent: DivergentVersions
 
     async def record(self, live: LiveCopy, situation: Situation, step: Record) -> None:
@@ -79,71 +66,6 @@ class Binder:
         self._copies.reindex(live)
         if live.is_saved:
             await self._copies.save(live)
-
-    async def adopt(self, live: LiveCopy, situation: Situation, step: Adopt) -> None:
-        """Recognize files that are a version of the share, so that their update causes no conflicts."""
-        copy, folder, views = live.copy, situation.folder, self._agent.views
-        assert folder is not None
-        if await asyncio.to_thread(copy.exists):
-            await self._scanner.scan(live)
-            views.track(copy.group, copy.share_id)
-            await views.wait_for_histories(copy.group, [copy.share_id])
-            try:
-                await self._adopt_matching_version(live, situation)
-            except TrimaranError as error:
-                # Without a match, the merge keeps both sides of every difference. That is safe, but makes
-                # conflict copies.
-                failure = live.failures.get(Adopt)
-                if is_transient(error) and (failure is None or failure.count < ADOPTION_RETRIES):
-                    raise
-        live.has_tried_adoption = True
-
-    async def _adopt_matching_version(self, live: LiveCopy, situation: Situation) -> None:
-        """Make the newest listed version whose content equals the local files the base, if there is one.
-
-        Raises `TrimaranError` if the history is not loaded, or if no version matched and the manifest of a
-        candidate was unavailable.
-        """
-        copy, folder = live.copy, situation.folder
-        assert folder is not None
-        if situation.history is None:
-            raise UnavailableError("waiting for the share's history", code="cluster-unavailable")
-        options = await asyncio.to_thread(saved_scan_options, self._store, copy, folder)
-        found = await asyncio.to_thread(scan, Path(copy.path), options)
-        size_bytes = sum(seen.signature.size_bytes for seen in found.files.values() if seen.target is None)
-        # A folder that only receives needs no base for files that equal the head, because the merge keeps them.
-        versions = list(situation.history or ())[: None if folder.publishes else -1]
-        candidates = [version for version in reversed(versions) if version.size_bytes == size_bytes]
-        if not candidates or not found.files or str(found.path) != copy.path:
-            return
-        # Adopted files are served, and a member can list a hash without having the content.
-        is_selected = all(map(Selector(folder.selection).selects, found.files))
-        if folder.publishes and (not is_selected or copy.top in live.local.observation.issues):
-            return
-        tree, updates = await self._hashing.hash_whole_copy(live, found)
-        # The files did not come from the group, so a folder that only receives must not serve them.
-        if not folder.publishes:
-            updates |= {
-                path: replace(row, scope=ContentScope.LOCAL)
-                for path, row in updates.items()
-                if row and row != FOLDER_ROW
-            }
-        own = await asyncio.to_thread(build_manifest, copy, tree)
-        unavailable = None
-        for version in candidates:
-            try:
-                manifest = await self._downloads.fetch_manifest(
-                    version, self._agent.timings.unavailable_seconds
-                )
-            except TrimaranError as error:
-                unavailable = error
-                continue
-            if await asyncio.to_thread(manifest.has_content_of, own):
-                await self._offers.offer(copy.group, version, manifest)
-                await self._commit(live, updates, partial(transitions.adopt, version=version))
-                return
-        if unavailable is not None:
-            raise unavailable
 
     async def recreate(self, live: LiveCopy, situation: Situation, step: Recreate) -> None:
         """Publish the base of a lost share again, or continue with the share that another device has recreated.

@@ -45,6 +45,7 @@ from peer.sync.receive.merge import Merger
 from peer.sync.receive.place import Placer
 from peer.sync.receive.update import Receiver
 from peer.sync.reconciler import Reconciler, StepFunctions
+from peer.sync.rewind import Rewinder
 from peer.sync.scan.scanner import Scanner
 from peer.sync.scan.watcher import Watcher
 from peer.sync.state.copies import WorkingCopies
@@ -122,7 +123,8 @@ class SyncEngine:
         share_publisher = SharePublisher(
             agent, store, offers, downloads, copies, scanner, hashing, sender, guard, spool, file_threads
         )
-        binder = Binder(agent, store, offers, downloads, copies, scanner, hashing, divergent)
+        binder = Binder(agent, store, offers, downloads, copies, scanner, divergent)
+        rewinder = Rewinder(agent, store, downloads, copies, scanner, hashing)
 
         steps: StepFunctions = {
             s.Get: receiver.get,
@@ -135,7 +137,8 @@ class SyncEngine:
             s.Resend: sender.resend,
             s.Confirm: sender.confirm,
             s.Record: binder.record,
-            s.Adopt: binder.adopt,
+            s.Adopt: rewinder.adopt,
+            s.Rewind: rewinder.rewind,
             s.Recreate: binder.recreate,
             s.Rebind: binder.rebind,
             s.Move: renames.move,

@@ -19,6 +19,7 @@ from peer.sync.planning.situation import (
     Adopt,
     Presence,
     Publish,
+    Rewind,
     RunHook,
     Situation,
     Status,
@@ -67,6 +68,8 @@ def _plan_two_way(situation: Situation, folder: FolderConfig, head: t.FileView) 
         yield merge
         if not situation.is_listed(target):
             return  # Only a merge checks whether a lost version may be published again.
+    if situation.disk.has_stale_paths:
+        yield Rewind()
     yield from _publish(situation, target, head)
     if _needs_update(situation, folder, target):
         yield from _update(situation, folder, target, Policy.MERGE)
@@ -75,7 +78,6 @@ def _plan_two_way(situation: Situation, folder: FolderConfig, head: t.FileView) 
 
 def _plan_send_only(situation: Situation, folder: FolderConfig, head: t.FileView) -> Candidates:
     copy, base = situation.copy, situation.copy.base
-    yield from _adopt_existing_files(situation, folder, head)
     if base is not None and _has_other_base(copy, head):
         if situation.history is None:
             yield STARTING
@@ -103,7 +105,6 @@ def _plan_receive_only(situation: Situation, folder: FolderConfig, head: t.FileV
 
 def _plan_mirror(situation: Situation, folder: FolderConfig, head: t.FileView) -> Candidates:
     copy, disk = situation.copy, situation.disk
-    yield from _adopt_existing_files(situation, folder, head)
     yield from _wait_after_rollback(situation, head)
     yield from _run_hook(situation, folder, retries=False)
     keeps_changing = any(issue.code == "keeps-changing" for issue in copy.issues.values())
@@ -128,7 +129,9 @@ PLANNERS: Final[Mapping[SyncMode, Callable[[Situation, FolderConfig, t.FileView]
 
 def _adopt_existing_files(situation: Situation, folder: FolderConfig, head: t.FileView) -> Candidates:
     """Compare the files with the history before they are merged without a base."""
-    if situation.copy.base is None and folder.name and not situation.has_tried_adoption:
+    # In a group folder, a member has chosen the name, and must not take over the user's files with it.
+    is_new = situation.copy.base is None and folder.name and not situation.has_tried_adoption
+    if is_new or situation.copy.is_restored:
         yield Adopt(head.version_id)
         yield SYNCING
 

@@ -41,6 +41,7 @@ class DiskState(Struct, frozen=True, kw_only=True):
     # Changed paths that have not settled yet. Only publishing modes wait for them.
     busy: Collection[str] = ()
     issues: Mapping[str, PathIssue] = {}  # Paths that cannot be published.
+    has_stale_paths: bool = False  # Some paths differ from their rows without an edit; see `Rewind`.
     # Increases whenever the settled changes or the presence differ from the previous scan. Steps include it,
     # so that a step that failed is retried as soon as the files change.
     serial: int = 0
@@ -99,9 +100,13 @@ class Record(Step):
 
 
 class Adopt(Step):
-    """Look for a version that existing files are equal to, and take it as the base."""
+    """Give rows to the existing files that equal one of their listed states, so that they cause no conflicts."""
 
     version_id: int
+
+
+class Rewind(Step):
+    """Make the rows of stale paths describe the disk, so that the next update undoes their differences."""
 
 
 class MergeVersions(Step):
@@ -175,7 +180,7 @@ class Situation(Struct, frozen=True, kw_only=True):
     # How long this device has known the head, if the head was published while files were still being written.
     # Otherwise it is 0.
     busy_seconds: float = 0.0
-    has_tried_adoption: bool = False  # `Adopt` has run, and found no matching version.
+    has_tried_adoption: bool = False  # `Adopt` has run.
 
     @property
     def head(self) -> t.FileView | None:

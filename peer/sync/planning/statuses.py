@@ -58,6 +58,8 @@ def idle_status(situation: Situation) -> Status:
         )
     if disk.changes:
         return Status(SyncState.BLOCKED, "local-changes", f"local changes: {_format_paths(disk.changes)}")
+    if disk.has_stale_paths:
+        return SYNCING
     if status := missing_version_status(situation):
         return status
     if folder.command and head.is_busy:

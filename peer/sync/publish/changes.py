@@ -59,6 +59,8 @@ class ChangePublisher:
         assert folder is not None
         await self._copies.recover_rows(live)
         await self._scanner.scan(live, ())  # The files may have changed again since the last scan.
+        if live.copy.is_restored:
+            return
         if not live.local.deleted_paths.isdisjoint(live.local.disk.changes):
             await self._loss_guard.hold_mass_deletion(folder, live)
         if folder.link and not all(live.copy.mass_deletion.values()):

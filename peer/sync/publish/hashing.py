@@ -79,6 +79,14 @@ class Hashing:
         hasher.rows |= dict.fromkeys(found.folders, FOLDER_ROW)
         return await asyncio.to_thread(next_version.apply_changes, {}, {}, hasher.rows)
 
+    async def hash_files(self, live: LiveCopy, files: dict[str, ScannedFile]) -> dict[str, Row]:
+        """Return the rows of these files, except for those that are unreadable or have changed since their scan."""
+        hasher = Hasher(
+            Scan(Path(live.copy.path), "folder", files), files, live.copy.group, self._store.index
+        )
+        await hasher.run(self._file_threads, _CORES)
+        return hasher.rows
+
     async def hash_changes(self, live: LiveCopy) -> RowChanges:
         """Return the new rows of the settled changes. Files that change while they are read are left out."""
         copy, local = live.copy, live.local

@@ -15,7 +15,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from cluster.api import types as t
-from cluster.api.tasks import finish_even_if_cancelled
+from cluster.api.tasks import finish_even_if_cancelled, finish_in_thread
 from cluster.client.errors import TrackerError
 from cluster.client.idempotency import new_idempotency_key
 from peer.errors import is_transient
@@ -35,6 +35,7 @@ from peer.sync.scan.comparison import is_behind_link
 from peer.sync.scan.scanner import Scanner
 from peer.sync.state import transitions
 from peer.sync.state.copies import LiveCopy, WorkingCopies
+from peer.sync.state.relocation import advance_marker
 from peer.tracker.agent import TrackerAgent
 from state_machine import limits
 from trimaran.errors import TrimaranError
@@ -66,6 +67,8 @@ class VersionSender:
         """Save `pending`, and publish it. It stays saved unless the outcome is known."""
         copy = live.copy
         await asyncio.to_thread(self._store.save_manifest, manifest)
+        async with live.lock:
+            await finish_in_thread(advance_marker, live)
         history = live.view.history(copy.share_id) or ()
         if pending.is_automatic and len(history) > limits.AUTOMATIC_VERSIONS_RETAINED:
             redundant = await asyncio.to_thread(self._retention.redundant_stamps, history)

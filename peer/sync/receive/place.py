@@ -32,6 +32,7 @@ from peer.sync.receive.job import OutdatedPlanError, UpdateJob, Work, unchanged_
 from peer.sync.scan.scanner import Scanner
 from peer.sync.state import folder_settings, transitions
 from peer.sync.state.copies import WorkingCopies
+from peer.sync.state.relocation import advance_marker
 from peer.tracker.agent import TrackerAgent
 from trimaran.errors import ConflictError, TrimaranError
 from trimaran.formatting import format_names
@@ -165,6 +166,10 @@ class Placer:
             work.issues = issues
             for path in outcome.rows.keys() - issues.keys():
                 work.wanted.pop(path, None)  # The later batches of a large share need this memory.
+            if outcome.rows:
+                advance_marker(live)
+            if job.is_two_way:
+                live.apply(transitions.add_leftovers, outcome.remaining_folders.values())
             # The files have changed even if their rows cannot be saved. The journal then has the rows.
             live.apply(transitions.advance_base, job.version, None, issues)
             live.commit(

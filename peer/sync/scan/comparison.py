@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable, Collection, Container, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
+from itertools import chain
 from pathlib import Path
 from typing import Final
 
@@ -15,7 +16,14 @@ from msgspec.structs import replace
 
 from peer.chunks import HASH_BYTES
 from peer.home.records import FolderConfig, PathIssue, WorkingCopy
-from peer.paths import conflict_original_path, covering_path, is_utf8, parent_of, with_ancestors
+from peer.paths import (
+    conflict_original_path,
+    covering_path,
+    is_utf8,
+    outermost_paths,
+    parent_of,
+    with_ancestors,
+)
 from peer.storage import sqlite_files
 from peer.storage.atomic import Tree, stores_executable_bit
 from peer.storage.hasher import ctime_to_record
@@ -178,29 +186,19 @@ class Comparison:
             return
         _ignore_unstored_modes(scanned, rows)
         skipped = {*scanned.ignored, *scanned.issues}
-        # A directory that the group has deleted stays on disk if it contains a file such as .DS_Store. It
-        # must not come back on every device, so a new directory with ignored entries is published only
-        # together with a file.
-        leftovers = set(with_ancestors(scanned.ignored)) - rows.keys() - {copy.top}
-        private_paths = PrivatePaths(copy, folder, options)
-        differences, ignores = _differences(scanned, rows), ignores_of(copy, folder)
-        # Deleting an ignored file here deletes neither it nor its directory for the group.
-        deleted = {
-            path
-            for path, change in differences.items()
-            if change is None and not covering_path(path, skipped)
+        differences = {
+            path: change
+            for path, change in _differences(scanned, rows).items()
+            if self._is_scanned(path) and not covering_path(path, skipped)
+            if path == copy.top or selector.selects(path, is_folder=_is_folder(change, rows.get(path)))
         }
-        leftovers |= deleted.intersection(
-            with_ancestors(path for path in deleted if ignores.covers(path, is_folder=rows[path].is_folder))
-        )
+        unscanned = self._drop_false_deletions(folder, scanned, rows, differences, found)
+        leftovers = self._drop_leftovers(scanned, rows, differences, found)
+        if (unscanned, leftovers) != (copy.unscanned, copy.leftovers):
+            found.remembered = unscanned, leftovers
+        private_paths = PrivatePaths(copy, folder, options)
         for path, change in differences.items():
-            is_folder = change is FOLDER_ROW or (change is None and rows[path].is_folder)
-            is_selected = path == copy.top or selector.selects(path, is_folder=is_folder)
-            is_scanned = self.only is None or covering_path(path, self.only)
-            is_skipped = path in leftovers or covering_path(path, skipped)
-            if not is_selected or not is_scanned or is_skipped:
-                continue
-            if change is not None and private_paths.is_other_spelling(path, is_folder=is_folder):
+            if change is not None and private_paths.is_other_spelling(path, is_folder=change is FOLDER_ROW):
                 found.issues[path] = _OTHER_SPELLING
             else:
                 found.changes[path] = change
@@ -210,6 +208,58 @@ class Comparison:
             if not is_unchanged and selector.selects(path) and selector.selects(path, is_folder=True):
                 found.issues[path] = issue
         found.ignored = scanned.ignored
+
+    def _is_scanned(self, path: str) -> bool:
+        return self.only is None or covering_path(path, self.only) is not None
+
+    def _drop_false_deletions(
+        self,
+        folder: FolderConfig,
+        scanned: Scan,
+        rows: Mapping[str, Row],
+        differences: dict[str, Change],
+        found: Observation,
+    ) -> frozenset[str]:
+        """Drop the missing paths that were not synced when they disappeared. Return the new `copy.unscanned`.
+
+        Such a path stays missing while it is ignored, and is stale afterwards. A send-only folder cannot download it
+        again, so there it then becomes a deletion.
+        """
+        earlier, ignores = self.copy.unscanned, ignores_of(self.copy, folder)
+        missing = {path for path, change in differences.items() if change is None}
+        ignored = {path for path in missing if ignores.is_ignored(path, is_folder=rows[path].is_folder)}
+        stale = {path for path in missing - ignored if folder.receives and covering_path(path, earlier)}
+        found.stale |= dict.fromkeys(stale)
+        for path in missing.intersection(with_ancestors(ignored | stale)):
+            del differences[path]
+        skipped = (
+            path
+            for path in (*scanned.ignored, *scanned.issues)
+            if path in rows and (rows[path].is_folder or ignores.covers(path))
+        )
+        elsewhere = (path for path in earlier if not self._is_scanned(path))
+        return frozenset(outermost_paths({*ignored, *stale, *skipped, *elsewhere}))
+
+    def _drop_leftovers(
+        self, scanned: Scan, rows: Mapping[str, Row], differences: dict[str, Change], found: Observation
+    ) -> frozenset[str]:
+        """Drop the new directories that only private files keep on disk. Return the new `copy.leftovers`.
+
+        A directory that the group has deleted must not come back because of a file such as .DS_Store, and it is stale
+        once that file is gone. A new file in it publishes it again.
+        """
+        earlier = self.copy.leftovers
+        leftovers = {path for path in earlier if path not in rows and differences.get(path) is FOLDER_ROW}
+        if leftovers:
+            leftovers.difference_update(with_ancestors(differences.keys() - leftovers))
+            occupied = with_ancestors(
+                chain(scanned.files, scanned.ignored, scanned.issues, set(scanned.folders) - leftovers)
+            )
+            found.stale |= dict.fromkeys(leftovers.difference(occupied), FOLDER_ROW)
+        for path in leftovers.union(with_ancestors(scanned.ignored)):
+            if path not in rows and path != self.copy.top:
+                differences.pop(path, None)
+        return frozenset(leftovers.union(path for path in earlier if not self._is_scanned(path)))
 
     def _find_deviations(self, folder: FolderConfig, rows: Mapping[str, Row], found: Observation) -> None:
         """Find what differs from the rows in a folder that only receives, except its hook's output."""
@@ -251,6 +301,10 @@ def is_behind_link(copy: WorkingCopy, path: str) -> bool:
     """Whether a path, or a directory between it and the working copy's root, is a symlink."""
     parent = parent_of(copy.path)
     return any(os.path.islink(f"{parent}/{part}") for part in with_ancestors([path]) if "/" in part)  # noqa: PTH114 - faster
+
+
+def _is_folder(change: Change, row: Row | None) -> bool:
+    return change is FOLDER_ROW or (change is None and row is not None and row.is_folder)
 
 
 def _is_outermost_conflict_copy(path: str) -> bool:

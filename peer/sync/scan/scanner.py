@@ -142,7 +142,7 @@ class Scanner:
             def compare(on_read: OnRead) -> Observation:
                 # `Comparison` hashes files only if it has this callback, which raises on cancellation.
                 comparison.on_read = on_read if may_hash else None
-                if comparison.folder and check_marker(self._store.index, live, comparison.folder):
+                if check_marker(self._store.index, live):
                     comparison.only = None
                 found = comparison.run()
                 local.is_mount_point |= os.path.ismount(copy.path)
@@ -153,6 +153,9 @@ class Scanner:
             author = Author(copy.group.name, user)
             found = await self._scan_threads.run(compare, author=author)
             local.recovered.clear()
+            if found.remembered is not None:
+                live.apply(transitions.note_scan, *found.remembered)
+                await self._copies.save_if_possible(live)
             if comparison.only is not None and found.presence is Presence.PRESENT:
                 found = found.completed_by(local.observation, comparison.only)
             is_path_reused = found.presence is Presence.PRESENT and await self._is_path_reused(live)

@@ -33,6 +33,9 @@ class Observation(Struct):
     conflicts: dict[str, None] = {}  # The conflict copies. Dictionaries with None values serve as sets here.
     issues: dict[str, PathIssue] = {}  # The paths that cannot be published, and why.
     ignored: dict[str, PathIssue] = {}  # The paths that are left out on purpose.
+    stale: RowChanges = {}  # The differences that are not edits, with the rows that would describe the disk.
+    # New values for `WorkingCopy.unscanned` and `leftovers`, if they have changed.
+    remembered: tuple[frozenset[str], frozenset[str]] | None = None
     row_updates: dict[str, Row] = {}  # New statuses and signatures for the index.
     # The signature and ctime of files that have their row's size but other content, so that they are not hashed
     # again while they look the same.
@@ -42,7 +45,8 @@ class Observation(Struct):
     def mentions(self, path: str) -> bool:
         """Whether the path was found to be changed, untracked or left out."""
         return any(
-            path in paths for paths in (self.modified, self.changes, self.added, self.issues, self.ignored)
+            path in paths
+            for paths in (self.modified, self.changes, self.added, self.issues, self.ignored, self.stale)
         )
 
     def completed_by(self, earlier: Observation, scanned: Container[str]) -> Observation:
@@ -51,7 +55,7 @@ class Observation(Struct):
         def merged(old: dict[str, T], new: dict[str, T]) -> dict[str, T]:
             return {path: value for path, value in old.items() if not covering_path(path, scanned)} | new
 
-        names = ("modified", "changes", "added", "conflicts", "issues", "ignored", "hashed")
+        names = ("modified", "changes", "added", "conflicts", "issues", "ignored", "stale", "hashed")
         return replace(self, **{name: merged(getattr(earlier, name), getattr(self, name)) for name in names})
 
 
@@ -105,7 +109,10 @@ class LocalState:
         `busy_timeout_seconds`. Ready changes may still be delayed to keep related changes in one version.
         `now` is monotonic.
         """
-        before, self.observation = self.observation, replace(found, row_updates={}, has_unread=False)
+        before, self.observation = (
+            self.observation,
+            replace(found, row_updates={}, remembered=None, has_unread=False),
+        )
         timings = {path: self._timings.get(path) or _Timing(now, now) for path in found.changes}
         for path, change in found.changes.items():
             if before.changes.get(path) != change:
@@ -135,6 +142,7 @@ class LocalState:
             added=found.added.keys(),
             busy=timings.keys() - ready,
             issues=found.issues,
+            has_stale_paths=bool(found.stale),
             serial=self.disk.serial + (not is_same),
         )
 

@@ -1,8 +1,10 @@
 """Recognizes a synced folder that was moved or restored from a backup, and adjusts its records.
 
 A working copy that merges has a marker in its folder's metadata directory. The marker is named after the working copy
-and contains its base, and it travels with the files. If it is current, the differences from the rows are the user's
-changes. If it is outdated, they are merged without a base, which deletes nothing. All functions block.
+and contains its generation, and it travels with the files. If it is current, the differences from the rows are the
+user's changes. If it is outdated, they are compared with the share's history, and merged without a base.
+
+All functions block.
 """
 
 from __future__ import annotations
@@ -28,31 +30,56 @@ def marker_path(copy: WorkingCopy, folder: FolderConfig) -> Path:
     return Path(copy.path if folder.name else copy.folder, METADATA_FOLDER, f"base-{copy.id}")
 
 
-def check_marker(index: Index, live: LiveCopy, folder: FolderConfig) -> bool:
-    """Bring a working copy's marker up to date, and return whether its files have come from an older backup.
+def check_marker(index: Index, live: LiveCopy) -> bool:
+    """Return whether a working copy's files have come from an older backup, and create its marker if it has none.
 
-    In that case, the rows that differ from the disk are deleted first. The caller holds the working copy's lock.
-    Raises `OSError`.
+    For a backup, the rows that differ from the disk are deleted. The caller holds the working copy's lock. Raises
+    `OSError`.
     """
-    copy = live.copy
-    marker = marker_path(copy, folder)
-    if copy.base is None or folder.mode in ("mirror", "send-only") or not os.access(marker.parent, os.W_OK):
+    if (marker := _writable_marker(live)) is None:
         return False
-    base = copy.base.manifest_id
-    try:
-        # A crash or a full disk may have left the marker empty, or ahead of the record.
-        is_restored = marker.read_text(errors="replace") not in ("", copy.marked_base, base)
-    except FileNotFoundError:
-        # The backup of a group folder may predate the share. A single share may be in the middle of `rm -r`.
-        is_restored = bool(copy.marked_base) and not folder.name
-    if is_restored:
-        live.commit(dict.fromkeys(_differing_paths(index, copy)), transitions.recheck)
-    if is_restored or copy.marked_base != base:
-        with suppress(OSError):  # A full disk must not stop the scan, and the next one tries again.
-            marker.write_text(base)
-            live.apply(transitions.note_marker, base)  # This is true even if it cannot be saved.
+    if is_restored := _is_outdated(live, marker):
+        live.recover()
+        live.commit(dict.fromkeys(_differing_paths(index, live.copy)), transitions.note_restore)
+    if is_restored or live.local.recovered or (live.is_saved and not marker.exists()):
+        with suppress(OSError):  # A full disk must not stop the scan.
+            _write_next_generation(live, marker)
             live.commit(None, transitions.keep)
     return is_restored
+
+
+def advance_marker(live: LiveCopy) -> None:
+    """Make every existing backup outdated, because the rows are about to take over the files as they are now.
+
+    The caller holds the working copy's lock, and saves its record. An outdated marker stays for `check_marker`.
+    """
+    with suppress(OSError):  # At worst, the files of a backup count as edits.
+        if (marker := _writable_marker(live)) and not _is_outdated(live, marker):
+            _write_next_generation(live, marker)
+
+
+def _writable_marker(live: LiveCopy) -> Path | None:
+    folder = live.synced_folder
+    if folder is None or folder.mode in ("mirror", "send-only"):
+        return None
+    marker = marker_path(live.copy, folder)
+    return marker if os.access(marker.parent, os.W_OK) else None
+
+
+def _is_outdated(live: LiveCopy, marker: Path) -> bool:
+    try:
+        return int(marker.read_bytes()) < live.copy.generation
+    except ValueError:  # A crash or a full disk has left it empty.
+        return False
+    except FileNotFoundError:
+        # The backup of a group folder may predate the share. A single share may be in the middle of `rm -r`.
+        return live.copy.generation > 0 and live.group_folder is not None
+
+
+def _write_next_generation(live: LiveCopy, marker: Path) -> None:
+    generation = live.copy.generation + 1
+    marker.write_text(str(generation))
+    live.apply(transitions.note_generation, generation)
 
 
 def is_same_folder(index: Index, copies: Iterable[WorkingCopy], folder: FolderConfig, path: str) -> bool:

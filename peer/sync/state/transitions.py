@@ -17,6 +17,7 @@ The merge base has four states, which `base` and `outstanding` encode:
     finish_publish              any                  complete if all files were published, or else the same state
     add_outstanding             complete, lagging    lagging
     recheck                     any with a base      unchecked
+    note_restore                any with a base      unchecked, and waits for finish_adoption
     retry_skipped_paths         any with a base      unchecked if a path was skipped
     bind_to_share               any                  none, unless the new share has the same content
     unbind                      any                  none
@@ -92,11 +93,6 @@ def unbind(copy: WorkingCopy) -> WorkingCopy:
     return replace(copy, share_id=0, base=None, outstanding=None)
 
 
-def adopt(copy: WorkingCopy, version: t.FileView) -> WorkingCopy:
-    """Take a version that equals the existing files as the base."""
-    return replace(copy, base=version, outstanding=frozenset())
-
-
 # --- The path ---
 
 
@@ -130,10 +126,22 @@ def move_with_folder(copy: WorkingCopy, old_folder: str, new_folder: str) -> Wor
         issues={},
         hook_output=frozenset(),
     )
+    moved = _with_paths_below(moved, copy.top)
     if copy.staging is None:
         return moved
     staging_path = moved.metadata + copy.staging.path.removeprefix(copy.metadata)
     return replace(moved, staging=replace(copy.staging, path=staging_path))
+
+
+def _with_paths_below(copy: WorkingCopy, old_top: str) -> WorkingCopy:
+    """Rewrite the saved paths that no scan could find again, after the name on disk has changed."""
+
+    def moved(path: str) -> str:
+        return copy.top + path.removeprefix(old_top)
+
+    return replace(
+        copy, unscanned=frozenset(map(moved, copy.unscanned)), leftovers=frozenset(map(moved, copy.leftovers))
+    )
 
 
 def note_deleted(copy: WorkingCopy, deleted_at: float | None) -> WorkingCopy:
@@ -146,8 +154,28 @@ def place_metadata(copy: WorkingCopy, place: MetadataPlace) -> WorkingCopy:
     return copy if copy.staging else replace(copy, metadata_place=place)
 
 
-def note_marker(copy: WorkingCopy, manifest_id: str) -> WorkingCopy:
-    return replace(copy, marked_base=manifest_id)
+def note_generation(copy: WorkingCopy, generation: int) -> WorkingCopy:
+    return replace(copy, generation=generation)
+
+
+# --- Differences that are not edits ---
+
+
+def note_restore(copy: WorkingCopy) -> WorkingCopy:
+    """Note that the files have come from a backup. The rows that differ must be deleted with this transition."""
+    return replace(recheck(copy), is_restored=True)
+
+
+def finish_adoption(copy: WorkingCopy) -> WorkingCopy:
+    return replace(recheck(copy), is_restored=False)
+
+
+def note_scan(copy: WorkingCopy, unscanned: frozenset[str], leftovers: frozenset[str]) -> WorkingCopy:
+    return replace(copy, unscanned=unscanned, leftovers=leftovers)
+
+
+def add_leftovers(copy: WorkingCopy, paths: Iterable[str]) -> WorkingCopy:
+    return replace(copy, leftovers=copy.leftovers.union(paths))
 
 
 # --- Commands ---

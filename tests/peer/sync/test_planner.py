@@ -89,6 +89,8 @@ FACTS: dict[str, dict[str, Any]] = {
     "no manifest": {"held": {(0, 1), (0, 2)}},
     "author offline": {"unavailable": {(0, 3): Status(SyncState.WAITING, "no-peers")}},
     "no base": {"copy.base": None, "copy.outstanding": None},
+    "restored": {"copy.is_restored": True, "copy.outstanding": None},
+    "stale path": {"disk.has_stale_paths": True},
     "adoption tried": {"has_tried_adoption": True},
     "outstanding": {"copy.outstanding": frozenset({"work/video"})},
     "unwritable": {"copy.issues": {"work/c": PathIssue("unwritable", "")}},
@@ -131,7 +133,10 @@ wider selection                             | Update            | -             
 outstanding, edit                           | Publish           | stale-copy        | Update            | Update
 outstanding, edit, then it fails            | Update            | -                 | failed            | failed
 staging                                     | Discard           | Discard           | Discard           | Discard
-no base                                     | Adopt             | Adopt             | Adopt             | Adopt
+no base                                     | Adopt             | stale-copy        | Adopt             | Update
+restored, edit                              | Adopt             | -                 | Adopt             | -
+restored, edit, then it fails               | failed            | -                 | failed            | -
+stale path, edit                            | Rewind            | -                 | -                 | -
 no base, adoption tried                     | Update            | stale-copy        | Update            | Update
 
 new head, no manifest, edit                 | syncing           | stale-copy        | Update            | Update
@@ -226,7 +231,7 @@ def test_up_to_date_means_that_disk_rows_and_head_agree(mode: SyncMode, facts: l
     if decision.state is SyncState.UP_TO_DATE:
         copy, disk = situation.copy, situation.disk
         assert situation.view.is_loaded and copy.pending is None
-        assert disk.presence is Presence.PRESENT and not disk.changes and not disk.issues
+        assert disk.presence is Presence.PRESENT and not (disk.changes or disk.issues or disk.has_stale_paths)
         assert not disk.busy or mode in ("receive-only", "mirror")  # Their changes never have to settle.
         assert copy.is_complete and not copy.issues
         assert copy.base == situation.head
