@@ -111,7 +111,7 @@ class SyncEngine:
             downloads,
             copies,
             scanner,
-            LossGuard(store, copies, scanner),
+            LossGuard(store, offers, copies, scanner),
             capturer,
             hashing,
             sender,
@@ -148,7 +148,7 @@ class SyncEngine:
         self.reconciler = Reconciler(agent, store.home, offers, copies, manifests, steps, tasks)
 
         self.folders = Folders(agent, store, trash, copies, scanner, hooks, top_level)
-        self.answers = Answers(store, copies, self.folders)
+        self.answers = Answers(copies, rewinder, self.folders)
         self.gets = Gets(agent, downloads, copies, renames, binder, tasks)
         self.shares = Shares(agent, offers, copies, renames, share_publisher, self.folders)
         self._watcher = Watcher(copies, scanner, top_level.scan, tasks, agent.timings)

@@ -56,6 +56,19 @@ class Rewinder:
         await self._scanner.scan(live)
         await self._commit(live, live.local.observation.stale, transitions.recheck)
 
+    async def undo_held_changes(self, live: LiveCopy, paths: Collection[str]) -> None:
+        """Rewind the paths that the loss guard holds. A file that the user has edited since stays as it is."""
+        await self._copies.recover_rows(live)
+        await self._scanner.scan(live)
+        held = {
+            path: live.local.observation.held[path] for path in live.local.observation.held.keys() & paths
+        }
+        rows: RowChanges = {path: None for path, change in held.items() if change is None}
+        files = {path: change for path, change in held.items() if isinstance(change, ScannedFile)}
+        for path, row in (await self._hashing.hash_files(live, files)).items():
+            rows[path] = replace(row, scope=ContentScope.LOCAL, is_published=False)
+        await self._commit(live, rows, transitions.undo_changes)
+
     async def adopt(self, live: LiveCopy, situation: Situation, step: Adopt) -> None:
         """Rewind the files of a new or restored folder that equal one of their own listed states."""
         assert situation.folder is not None

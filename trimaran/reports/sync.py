@@ -17,7 +17,7 @@ from .transfers import (
 )
 
 SyncMode = Literal["two-way", "receive-only", "mirror", "send-only"]
-Answer = Literal["delete", "restore", "ignore", "share"]
+Answer = Literal["delete", "revert", "restore", "ignore", "share"]
 
 
 class FolderOptions(FrozenStruct):
@@ -86,7 +86,7 @@ class SkippedShare(FrozenStruct):
     Codes are those of errors (such as "no-space", "over-quota" and "target-exists"), those of `Progress.reason_code`, and
     "excluded", "not-included", "too-large", "shared-earlier", "deleted-locally", "synced-elsewhere", "pinned", "paused",
     "removed", "moved", "rename-blocked", "unsafe-path", "unsafe-link", "local-changes", "unpublished", "stale-copy", "ahead",
-    "owner-changed", "busy-paths", "mass-deletion", "hook-failed", "checking", "check-failed", "cannot-switch",
+    "owner-changed", "busy-paths", "mass-deletion", "old-files", "hook-failed", "checking", "check-failed", "cannot-switch",
     "in-use", "side-file", "maybe-withdrawn" and "too-many-versions".
     """
 
@@ -100,7 +100,7 @@ class Question(FrozenStruct):
     """Local changes that are not published until `sync.answer` decides about them. Other changes keep syncing."""
 
     id: str  # Changes whenever the paths do.
-    kind: str  # "mass-deletion" or "secrets".
+    kind: str  # "mass-deletion", "old-files" or "secrets".
     message: str
     paths: list[str]  # The first 100 files and directories.
     count: int

@@ -5,24 +5,23 @@ from __future__ import annotations
 import asyncio
 from dataclasses import dataclass
 
-from cluster.api.tasks import finish_in_thread
 from peer.home.records import FolderConfig
 from peer.paths import path_in_share
 from peer.patterns import DEFAULT_IGNORES, Patterns
 from peer.storage.ignores import WITHHELD
-from peer.storage.store import Store
 from peer.sync.commands.folders import Folders
 from peer.sync.private_paths import ignores_of
+from peer.sync.rewind import Rewinder
 from peer.sync.state import folder_settings, transitions
-from peer.sync.state.copies import HeldPaths, LiveCopy, WorkingCopies
+from peer.sync.state.copies import HeldPaths, WorkingCopies
 from trimaran.reports import Answer
 from trimaran.values import exact_pattern
 
 
 @dataclass(eq=False)
 class Answers:
-    _store: Store
     _copies: WorkingCopies
+    _rewinder: Rewinder
     _folders: Folders
 
     async def apply(self, folder: FolderConfig, held: HeldPaths, kind: str, answer: Answer) -> FolderConfig:
@@ -39,11 +38,12 @@ class Answers:
                 # Releasing a directory does not allow the secrets in it, which the user has not seen.
                 await asyncio.to_thread(ignores_of(copy, folder).release, paths)
                 paths = [path for path in paths if issues[path] != WITHHELD]
-            if answer == "delete":
-                live.apply(transitions.set_mass_deletion, copy.mass_deletion | dict.fromkeys(paths, True))
+            if answer in ("delete", "revert"):
+                live.apply(transitions.confirm_changes, paths)
                 await self._copies.save(live)
             elif answer == "restore":
-                await self._restore(live, paths)
+                async with self._copies.suspended(live):
+                    await self._rewinder.undo_held_changes(live, paths)
             elif answer == "ignore":
                 settings = _with_paths(settings, "exclude", paths)
             else:
@@ -53,17 +53,9 @@ class Answers:
         await self._folders.scan(settings)
         return settings
 
-    async def _restore(self, live: LiveCopy, paths: list[str]) -> None:
-        """Delete the rows of deleted paths, so that the next update takes them for new in the group."""
-        rows = dict.fromkeys(paths)
-        async with self._copies.suspended(live):
-            await self._copies.recover_rows(live)
-            async with live.lock:
-                await finish_in_thread(live.commit, rows, transitions.recheck)
-
 
 def _with_paths(settings: FolderConfig, option: str, paths: list[str]) -> FolderConfig:
-    """Add a pattern for each index path to an option. Raises `TrimaranError` if it would have too many."""
+    """Add a pattern for each index path to an option. Raises `TrimaranError` if one is invalid."""
     paths = [path_in_share(path) or path for path in paths]
     settings = folder_settings.with_options(settings, {option: tuple(map(exact_pattern, paths))})
     Patterns(DEFAULT_IGNORES + getattr(settings, option))

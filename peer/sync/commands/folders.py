@@ -272,7 +272,7 @@ class Folders:
                 )  # The status has told the user to review the files first.
             live.failures.clear()
             if folder.allow_mass_deletion or not folder.publishes:
-                live.apply(transitions.set_mass_deletion, {})
+                live.apply(transitions.keep_holding, ())
             if live.is_saved:
                 live.local = LocalState()  # What counts as a change depends on the options.
                 self._scanner.schedule(live, [live.copy.top])

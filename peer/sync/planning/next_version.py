@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Collection, Container, Iterable, Iterator, Mapping
-from typing import Final, NamedTuple, TypeAlias
+from typing import NamedTuple, TypeAlias
 
 from msgspec.structs import replace
 
@@ -42,8 +42,6 @@ from peer.sync.planning.moves import Moves, destination_of
 
 # The entries of a version by path, including every directory, as `target_entries` returns them.
 Tree: TypeAlias = Mapping[str, TargetEntry]
-
-MASS_DELETION_FILES_MIN: Final = 10  # Deleting fewer files is ordinary work, whatever their size.
 
 
 def apply_changes(
@@ -330,12 +328,3 @@ def _unverified_row(item: TargetEntry | None, scope: ContentScope) -> Row | None
     if item.is_folder:
         return FOLDER_ROW
     return Row(item.content, Signature(item.size_bytes, 0, 0), item.executable, FileStatus.CHANGED, scope)
-
-
-def is_mass_deletion(files_before: int, files_after: int) -> bool:
-    """Whether many files are lost, and less than 40 % remain.
-
-    The totals are compared, so renaming files or rotating checkpoints loses nothing. The limit is below one
-    half, because the deletion of the older of two checkpoints may be published on its own.
-    """
-    return files_before - files_after >= MASS_DELETION_FILES_MIN and 5 * files_after < 2 * files_before

@@ -61,12 +61,9 @@ class ChangePublisher:
         await self._scanner.scan(live, ())  # The files may have changed again since the last scan.
         if live.copy.is_restored:
             return
-        if not live.local.deleted_paths.isdisjoint(live.local.disk.changes):
-            await self._loss_guard.hold_mass_deletion(folder, live)
-        if folder.link and not all(live.copy.mass_deletion.values()):
+        changes = await self._loss_guard.hold_losses(live, folder, await self._hashing.hash_changes(live))
+        if folder.link and any(map(live.copy.holds, live.copy.held)):
             return  # After a link has changed, the remaining changes would mix two builds.
-        changes = await self._hashing.hash_changes(live)
-        changes = {path: row for path, row in changes.items() if not live.copy.holds_deletion(path)}
         parent = lineage = None
         if head is not None and (base := live.copy.base) is not None:
             parent = await self._downloads.manifest_of(base)
@@ -85,6 +82,7 @@ class ChangePublisher:
                 async with live.lock:
                     await asyncio.to_thread(live.commit, updates, transitions.keep)
         else:
+            _, tally = await self._loss_guard.measure(live, folder, updates)
             pending = PendingPublish(
                 parent_id=step.parent_id,
                 manifest_id=manifest.id,
@@ -92,6 +90,7 @@ class ChangePublisher:
                 carried=frozenset(carried),
                 is_automatic=True,
                 lineage=lineage,
+                tally=tally,
                 withdrawn_revision=head.withdrawn_revision if head else None,
             )
             if head is None:

@@ -18,7 +18,7 @@ from peer.sharing.offers import Offers
 from peer.storage.plan import Selector
 from peer.storage.store import Store
 from peer.sync import errors
-from peer.sync.planning import next_version
+from peer.sync.planning.losses import is_mass_deletion
 from peer.sync.private_paths import ignores_of
 from peer.sync.state import folder_settings
 from peer.sync.state.copies import LiveCopy, WorkingCopies
@@ -85,7 +85,7 @@ class ReplaceGuard:
         if checks_loss and theirs is not None:
             before, after = len(theirs.files), len(manifest.files)
             # An empty directory is usually a failed build or an unmounted disk.
-            if next_version.is_mass_deletion(before, after) or (before and not after):
+            if is_mass_deletion(before, after) or (before and not after):
                 raise ConflictError(
                     f"{copy.label} was not published, because {after} of its {format_count(before, 'file')} would remain.",
                     code="mass-deletion",

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import errno
 import os
+import time
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -19,7 +20,7 @@ from cluster.api.tasks import finish_in_thread
 from peer.download.download import Download
 from peer.download.downloads import Downloads
 from peer.download.errors import ShortageError
-from peer.home.records import FolderConfig
+from peer.home.records import FolderConfig, Tally
 from peer.storage.index import Signature
 from peer.storage.plan import Policy
 from peer.storage.staging import file_system_id
@@ -195,6 +196,7 @@ class Receiver:
 
     async def _execute(self, job: UpdateJob, download: Download, work: Work) -> None:
         if job.is_two_way and work.rows:
+            await self._tally_received_files(job, download)
             # From here on, local changes to other paths can be published.
             job.live.apply(transitions.advance_base, job.version, job.outstanding_paths(work), work.issues)
         # Freeing space must not evict the content that is wanted, of which this device may have the last copy.
@@ -204,3 +206,10 @@ class Receiver:
         last_batch = await self._file_fetcher.fetch(job, download, work, place)
         await self._checker.check_version(job, download, work)
         await place(last_batch, is_last=True)
+
+    async def _tally_received_files(self, job: UpdateJob, download: Download) -> None:
+        """Tell the loss guard how many more files the version has than the base."""
+        base = await self._downloads.saved_manifest(job.copy.base) if job.copy.base else None
+        assert download.manifest is not None
+        if base and (received := len(download.manifest.files) - len(base.files)):
+            job.live.apply(transitions.add_tally, Tally(minute=int(time.time() // 60), received=received))

@@ -15,7 +15,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from peer.chunks import HASH_BYTES
-from peer.home.records import FolderConfig, PathIssue, WorkingCopy
+from peer.home.records import FolderConfig, HeldChange, PathIssue, WorkingCopy
 from peer.paths import (
     conflict_original_path,
     covering_path,
@@ -44,7 +44,11 @@ _OTHER_SPELLING: Final = PathIssue(
     "other-spelling",
     "this disk cannot tell its name from a secret, ignored or excluded one; rename or exclude it",
 )
-_MASS_DELETION: Final = PathIssue("mass-deletion", "its deletion waits for an answer")
+_HELD: Final = {
+    "deleted": PathIssue("mass-deletion", "its deletion waits for an answer"),
+    "emptied": PathIssue("mass-deletion", "it has become empty, which waits for an answer"),
+    "reverted": PathIssue("old-files", "it has gone back to an earlier state, which waits for an answer"),
+}
 # Stands for the row of every file that is exactly as recorded, so that a full scan needs little memory.
 _UNCHANGED_ROW: Final = Row(bytes(HASH_BYTES), UNCHANGED_FILE.signature)
 
@@ -92,10 +96,12 @@ class Comparison:
             for path in (*rows, *found.changes, *found.added):
                 if _is_outermost_conflict_copy(path) and os.path.lexists(copy.folder / path):
                     found.conflicts[path] = None
-        for path in found.changes.keys() & copy.mass_deletion.keys():
-            if found.changes[path] is None and copy.holds_deletion(path):
-                del found.changes[path]
-                found.issues[path] = _MASS_DELETION
+        for path in found.changes.keys() & copy.held.keys():
+            if _is_same_change(copy.held[path], found.changes[path]):
+                found.held[path] = found.changes[path]
+                if copy.holds(path):
+                    del found.changes[path]
+                    found.issues[path] = _HELD[copy.held[path].kind]
         return found
 
     def _check_file(self, path: str, row: Row, found: Observation) -> Row:
@@ -305,6 +311,14 @@ def is_behind_link(copy: WorkingCopy, path: str) -> bool:
 
 def _is_folder(change: Change, row: Row | None) -> bool:
     return change is FOLDER_ROW or (change is None and row is not None and row.is_folder)
+
+
+def _is_same_change(held: HeldChange, change: Change) -> bool:
+    if not isinstance(change, ScannedFile):
+        return held.kind == "deleted" and change is None
+    if held.kind == "emptied":
+        return not change.signature.size_bytes
+    return held.kind == "reverted" and change.signature.mtime_ns == held.mtime_ns
 
 
 def _is_outermost_conflict_copy(path: str) -> bool:

@@ -152,7 +152,7 @@ class Scanner:
             user = copy.base.shared_by if may_hash and copy.base else ""
             author = Author(copy.group.name, user)
             found = await self._scan_threads.run(compare, author=author)
-            local.recovered.clear()
+            local.unreported.clear()
             if found.remembered is not None:
                 live.apply(transitions.note_scan, *found.remembered)
                 await self._copies.save_if_possible(live)
@@ -223,7 +223,7 @@ class Scanner:
         # Checking so many changes again would walk the whole tree, although an event reports any that differs.
         if len(known) > PATHS_MAX and self._is_watched(live):
             known = ()
-        subtrees = outermost_paths({*paths, *ruled, *known, *live.local.recovered})
+        subtrees = outermost_paths({*paths, *ruled, *known, *live.local.unreported})
         return None if live.copy.top in subtrees or len(subtrees) > PATHS_MAX else subtrees
 
     def _is_watched(self, live: LiveCopy) -> bool:
@@ -241,12 +241,7 @@ class Scanner:
             settle_seconds = self._timings.settle_seconds
             local.record(found, now, settle_seconds, folder.busy_timeout_seconds)
             if found.presence is Presence.PRESENT:
-                # A path that is back, or whose deletion is published, is judged anew the next time.
-                deleted = local.deleted_paths | found.issues.keys()
-                answers = live.copy.mass_deletion
-                live.apply(
-                    transitions.set_mass_deletion, {path: answers[path] for path in deleted & answers.keys()}
-                )
+                live.apply(transitions.keep_holding, found.held)
             if local.disk.busy:
                 self.schedule(live, (), local.next_check_at(now, settle_seconds) - now)
         else:  # Only changes that will be published have to settle.

@@ -132,7 +132,7 @@ class LiveCopy:
 
     def recover(self) -> None:
         """Replay the journal of an interrupted update, and have the next scan check its paths. Blocks."""
-        self.local.recovered |= recover(self.copy, self._store)
+        self.local.unreported |= recover(self.copy, self._store)
 
     @property
     def view(self) -> GroupView:

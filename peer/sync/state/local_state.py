@@ -33,6 +33,7 @@ class Observation(Struct):
     conflicts: dict[str, None] = {}  # The conflict copies. Dictionaries with None values serve as sets here.
     issues: dict[str, PathIssue] = {}  # The paths that cannot be published, and why.
     ignored: dict[str, PathIssue] = {}  # The paths that are left out on purpose.
+    held: dict[str, Change] = {}  # The changes in `WorkingCopy.held` that are still on disk.
     stale: RowChanges = {}  # The differences that are not edits, with the rows that would describe the disk.
     # New values for `WorkingCopy.unscanned` and `leftovers`, if they have changed.
     remembered: tuple[frozenset[str], frozenset[str]] | None = None
@@ -55,7 +56,7 @@ class Observation(Struct):
         def merged(old: dict[str, T], new: dict[str, T]) -> dict[str, T]:
             return {path: value for path, value in old.items() if not covering_path(path, scanned)} | new
 
-        names = ("modified", "changes", "added", "conflicts", "issues", "ignored", "stale", "hashed")
+        names = ("modified", "changes", "added", "conflicts", "issues", "ignored", "held", "stale", "hashed")
         return replace(self, **{name: merged(getattr(earlier, name), getattr(self, name)) for name in names})
 
 
@@ -78,8 +79,8 @@ class LocalState:
     unsettled: set[str] = field(default_factory=set)
     # The hashes of changes that are not published yet.
     hashes: dict[str, tuple[ScannedFile, Row]] = field(default_factory=dict)
-    # The paths that have got their rows from a journal since the last scan. No event reports them.
-    recovered: set[str] = field(default_factory=set)
+    # The paths that the next scan must cover although no event reports them, such as those of a replayed journal.
+    unreported: set[str] = field(default_factory=set)
     scanned_at: float = -math.inf  # The monotonic time at which the last full scan began.
     # Whether no partial scan has followed that scan, and it found neither changes nor issues.
     is_quiet: bool = False
@@ -130,7 +131,7 @@ class LocalState:
             now - timings[path].since < 2 * settle_seconds for path in ready
         ):
             ready = set()
-        # A slow `rm -r` must not be published in parts that are each too small for the mass deletion guard.
+        # A slow `rm -r` is judged as a whole, so that the loss guard can hold all of it.
         if any(found.changes[path] is None for path in timings.keys() - ready):
             ready = {path for path in ready if found.changes[path] is not None}
         is_same = (ready, found.presence) == (set(self.disk.changes), self.disk.presence) and all(

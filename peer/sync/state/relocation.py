@@ -41,7 +41,7 @@ def check_marker(index: Index, live: LiveCopy) -> bool:
     if is_restored := _is_outdated(live, marker):
         live.recover()
         live.commit(dict.fromkeys(_differing_paths(index, live.copy)), transitions.note_restore)
-    if is_restored or live.local.recovered or (live.is_saved and not marker.exists()):
+    if is_restored or live.local.unreported or (live.is_saved and not marker.exists()):
         with suppress(OSError):  # A full disk must not stop the scan.
             _write_next_generation(live, marker)
             live.commit(None, transitions.keep)

@@ -31,13 +31,14 @@ Three operations can be under way, and each has its own field:
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 
 from msgspec.structs import replace
 
 from cluster.api import types as t
 from peer.home.records import (
     GetRequest,
+    HeldChange,
     MetadataPlace,
     PathIssue,
     PendingPublish,
@@ -45,8 +46,10 @@ from peer.home.records import (
     Selection,
     ShareRequest,
     StagingRecord,
+    Tally,
     WorkingCopy,
 )
+from peer.sync.planning.losses import recent_tallies
 from peer.tracker.group_view import position_of
 
 # --- The share ---
@@ -140,7 +143,10 @@ def _with_paths_below(copy: WorkingCopy, old_top: str) -> WorkingCopy:
         return copy.top + path.removeprefix(old_top)
 
     return replace(
-        copy, unscanned=frozenset(map(moved, copy.unscanned)), leftovers=frozenset(map(moved, copy.leftovers))
+        copy,
+        held={moved(path): change for path, change in copy.held.items()},
+        unscanned=frozenset(map(moved, copy.unscanned)),
+        leftovers=frozenset(map(moved, copy.leftovers)),
     )
 
 
@@ -198,8 +204,33 @@ def start_afresh(copy: WorkingCopy) -> WorkingCopy:
     return replace(recheck(copy) if copy.issues else copy, is_pinned=False)
 
 
-def set_mass_deletion(copy: WorkingCopy, answers: dict[str, bool]) -> WorkingCopy:
-    return replace(copy, mass_deletion=answers)
+# --- The loss guard ---
+
+
+def hold_changes(copy: WorkingCopy, changes: dict[str, HeldChange]) -> WorkingCopy:
+    return replace(copy, held=copy.held | changes)
+
+
+def keep_holding(copy: WorkingCopy, paths: Container[str]) -> WorkingCopy:
+    """Forget the held changes at all other paths. They are judged anew if they happen again."""
+    return replace(copy, held={path: change for path, change in copy.held.items() if path in paths})
+
+
+def confirm_changes(copy: WorkingCopy, paths: Iterable[str]) -> WorkingCopy:
+    confirmed = {path: replace(copy.held[path], is_confirmed=True) for path in paths if path in copy.held}
+    return replace(copy, held=copy.held | confirmed, tallies=())
+
+
+def undo_changes(copy: WorkingCopy) -> WorkingCopy:
+    """Have the next update undo held changes. Their rows must be rewound with this transition."""
+    return replace(recheck(copy), tallies=())
+
+
+def add_tally(copy: WorkingCopy, tally: Tally) -> WorkingCopy:
+    tallies = recent_tallies(copy.tallies, tally.minute)
+    if tallies and tallies[-1].minute == tally.minute:
+        tally += tallies.pop()
+    return replace(copy, tallies=(*tallies, tally))
 
 
 # --- Publishing ---
@@ -224,6 +255,8 @@ def abandon_publish(copy: WorkingCopy) -> WorkingCopy:
 
 def finish_publish(copy: WorkingCopy, version: t.FileView, *, is_whole: bool) -> WorkingCopy:
     """Make a version that was published here the base. If `is_whole`, all of it is on disk."""
+    if copy.pending and copy.pending.tally:
+        copy = add_tally(copy, copy.pending.tally)
     copy = replace(
         copy,
         base=version,

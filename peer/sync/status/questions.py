@@ -16,8 +16,12 @@ PATHS_MAX: Final = 100
 # The message and the answers for each code of a `PathIssue` that needs an answer.
 QUESTIONS: Final[dict[str, tuple[str, dict[Answer, str]]]] = {
     "mass-deletion": (
-        "You deleted {} that the group still has.",
+        "You deleted or emptied {} that the group still has.",
         {"delete": "Delete for everyone", "restore": "Bring back"},
+    ),
+    "old-files": (
+        "{} went back to an older state, as if copied from a backup.",
+        {"revert": "Use the older files for everyone", "restore": "Bring back the newer files"},
     ),
     "secrets": (
         "{} may be private, and will not be published unless you agree.",

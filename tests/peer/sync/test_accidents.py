@@ -9,10 +9,12 @@ from pathlib import Path
 
 import pytest
 
+from peer.home.records import Tally
+from peer.sync.planning.losses import is_mass_loss, recent_tallies
 from testkit.files import arrives, read, write
 from testkit.peers.devices import Device, Devices
 from testkit.waiting import until
-from trimaran.reports import SyncMode, SyncState
+from trimaran.reports import Answer, SyncMode, SyncState
 
 SHARE = "boats/work"
 RULES = ".trimaranignore"
@@ -102,3 +104,75 @@ async def test_an_old_copy_of_the_folder_catches_up(
         await team.ben.sync.add(SHARE, team.bens, mode=mode)
     await team.agree_on(newer | own)
     assert not (team.anas / "other").exists() and not (team.bens / "other").exists()
+
+
+@pytest.mark.smoke
+async def test_a_slow_mass_deletion_asks_and_can_be_undone(team: Team) -> None:
+    await team.ben_deletes("clients/a")
+    await team.ben_deletes("clients/b")
+    await team.ben.restart()
+    shutil.rmtree(team.bens / "clients/c")
+    await team.ben.until_asked("mass-deletion", 7)
+    write(team.bens, {"other/0": None})
+    await team.ben.until_asked("mass-deletion", 8)
+    assert len(read(team.anas)) == 12
+    await team.ben.sync.answer(SHARE, "restore")
+    await team.agree_on(documents("clients/c") | documents("other"))
+    await team.ben_deletes("clients")  # The answer has started the hour anew.
+
+
+async def test_emptied_files_count_as_lost(team: Team) -> None:
+    await team.ben.stop()
+    write(team.bens, dict.fromkeys(FILES, ""))
+    await team.ben.start()
+    await team.ben.until_asked("mass-deletion", len(FILES))
+    write(team.bens, {"other/0": "rewritten"})
+    await team.ben.sync.answer(SHARE, "restore")
+    await team.agree_on(FILES | {"other/0": "rewritten"})
+
+
+@pytest.mark.parametrize("answer", ["restore", "revert"])
+async def test_a_backup_that_is_copied_over_newer_work_asks(team: Team, answer: Answer) -> None:
+    backup = shutil.copytree(team.bens / "clients", team.bens.with_name("backup"))
+    edits = documents("clients/a", "newer") | documents("clients/b", "newer")
+    write(team.anas, edits)
+    await team.agree_on(FILES | edits)
+    await team.ben.stop()
+    shutil.copytree(backup, team.bens / "clients", dirs_exist_ok=True)
+    await team.ben.start()
+    await team.ben.until_asked("old-files", len(edits))
+    await team.ben.sync.answer(SHARE, answer)
+    await team.agree_on(FILES | edits if answer == "restore" else FILES)
+
+
+async def test_a_checkout_and_an_inbox_ask_nothing(team: Team) -> None:
+    for branch in (dict.fromkeys(FILES, "another branch"), FILES):
+        write(team.bens, branch)
+        await team.agree_on(branch)
+    inbox = {
+        path: text for batch in range(8) for path, text in documents(f"inbox{batch % 2}/{batch}").items()
+    }
+    write(team.anas, inbox)
+    await team.agree_on(FILES | inbox)
+    await team.ben_deletes("inbox0")
+    await team.ben_deletes("inbox1")
+    await team.agree_on(FILES)
+
+
+@pytest.mark.smoke
+@pytest.mark.parametrize(
+    ("earlier", "new", "files_left", "asks"),
+    [
+        pytest.param(Tally(deleted=48), Tally(deleted=8), 32, True, id="slow deletion"),
+        pytest.param(Tally(minute=-61, deleted=48), Tally(deleted=8), 32, False, id="over an hour ago"),
+        pytest.param(Tally(emptied=48), Tally(emptied=8), 88, True, id="slow truncation"),
+        pytest.param(Tally(received=80), Tally(deleted=80), 8, True, id="new files at once"),
+        pytest.param(Tally(received=-80), Tally(deleted=1), 7, False, id="deleted by others"),
+        pytest.param(Tally(deleted=-50), Tally(deleted=50), 50, False, id="rotating checkpoints"),
+        pytest.param(Tally(deleted=50) + Tally(deleted=-50), Tally(deleted=50), 50, False, id="rebuilds"),
+        pytest.param(Tally(), Tally(deleted=-20, emptied=20), 40, False, id="first log rotation"),
+        pytest.param(Tally(emptied=-20), Tally(emptied=20), 40, False, id="later log rotation"),
+    ],
+)
+def test_the_threshold(earlier: Tally, new: Tally, files_left: int, asks: bool) -> None:
+    assert is_mass_loss(sum(recent_tallies([earlier], minute=0), Tally()), new, files_left) == asks
