@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from cluster.api import types as t
-from peer.manifest import FileEntry, Manifest
+from peer.manifest import Entry, FileEntry, FolderEntry, Manifest
 from peer.paths import covering_path, with_ancestors
 from peer.rpc.host import Host, handles
 from peer.rpc.shares import files
@@ -136,6 +136,35 @@ async def deleted_files(host: Host, shared: str) -> r.DeletedFiles:
         return sorted(found.values(), key=lambda file: file.version)[-ENTRIES_MAX:]
 
     return r.DeletedFiles(files=await asyncio.to_thread(find), warnings=warnings)
+
+
+async def last_states(
+    engine: Engine, versions: Sequence[t.FileView], head: Manifest, path: str
+) -> tuple[dict[int, list[Entry]], list[str]]:
+    """Return the last state of each entry that was deleted at or below a path, by version number, and warnings.
+
+    An entry is left out if its place is taken, either in `head` or by an entry that was deleted later.
+    """
+    warnings = await _fetch_manifests(engine, versions)
+
+    def find() -> dict[int, list[Entry]]:
+        deleted = []
+        for step in _steps(engine, versions, path):
+            if step.previous and (old := engine.store.manifest(step.previous.manifest_id)):
+                removed = (change.path for change in step.changes if change.change == "removed")
+                deleted += [(step.previous.version, old.entry_at(inner)[0]) for inner in removed]
+        found: defaultdict[int, list[Entry]] = defaultdict(list)
+        files = {entry.path for entry in head.subtree(path) if not isinstance(entry, FolderEntry)}
+        taken = set(with_ancestors(entry.path for entry in head.subtree(path)))
+        for number, entry in reversed(deleted):
+            if entry is not None and entry.path not in taken and not covering_path(entry.path, files):
+                found[number].append(entry)
+                taken.update(with_ancestors([entry.path]))
+                if not isinstance(entry, FolderEntry):
+                    files.add(entry.path)
+        return found
+
+    return await asyncio.to_thread(find), warnings
 
 
 async def _fetch_manifests(engine: Engine, versions: Sequence[t.FileView]) -> list[str]:

@@ -25,6 +25,7 @@ from peer.paths import parent_of, path_in_share, temporary_name, with_ancestors
 from peer.rpc.host import Count, Host, handles
 from peer.rpc.shares.files import announce_all_versions, check_message, get_with_consent
 from peer.rpc.shares.history import history as path_history
+from peer.rpc.shares.history import last_states
 from peer.rpc.shares.versions import read_history
 from peer.session.engine import Engine
 from peer.sharing.publish import publish_manifest
@@ -101,8 +102,10 @@ async def restore(
     name, number = split_version(typed_name)
     if previous and number is not None:
         raise usage_error("Specify either NAME@N or --previous. Nothing was restored.")
+    if path and number is None and not (previous or orphaned or file_id is not None):
+        return await _undelete(host, group, name, path, message)
     if number is None and path:
-        number = await _earlier_state(host, f"{group}/{name}", path, must_be_deleted=not previous)
+        number = await _earlier_state(host, f"{group}/{name}", path)
     elif previous:
         number = await _previous_number(host, group, name)
     if number is None and not message:
@@ -169,17 +172,21 @@ async def _previous_number(host: Host, group: str, name: str) -> int:
     raise NotFoundError(f"{group}/{name} has no earlier version. Nothing was restored.", code="not-found")
 
 
-async def _earlier_state(host: Host, share: str, path: str, *, must_be_deleted: bool) -> int:
+async def _earlier_state(host: Host, share: str, path: str) -> int:
     """Return the number of the version that wrote a path's previous content."""
     changes = (await path_history(host, f"{share}/{path}")).changes
     writes = changes[:1] + [change for before, change in pairwise(changes) if change.path == before.path]
     earlier = [change.version for change in writes[:-1] if not change.is_deleted]
-    if earlier and (changes[-1].is_deleted or not must_be_deleted):
+    if earlier:
         return earlier[-1]
-    if changes and not must_be_deleted:
+    if changes:
         raise NotFoundError(f"{share}/{path} has no earlier version. Nothing was restored.", code="not-found")
+    raise _version_required(share, path)
+
+
+def _version_required(share: str, path: str) -> TrimaranError:
     path, typed_number = split_version(path)
-    raise usage_error(
+    return usage_error(
         "To restore this path, put the version after the share's name. Nothing was restored.",
         f"List the versions with `{command_line('log', f'{share}/{path}')}`, then run: "
         + command_line("restore", f"{share}@{typed_number or 'N'}/{path}"),
@@ -260,22 +267,64 @@ async def _restore_path(
     manifest = await asyncio.to_thread(_with_entries, head_manifest, entries, path, earlier)
     if manifest.has_content_of(head_manifest):
         return head
-    restored = {entry.file_hash for entry in entries if isinstance(entry, FileEntry) and entry.size_bytes}
-    with _suggesting_available_version(history, number, path):
-        await _collect(
-            engine, await _best_source(engine, history, earlier, earlier_manifest, old_path), restored
-        )
-    # A replica of the current version completes the new one, provided that it finds this device in the swarm.
-    is_replicated = (await host.read(t.ListCopies(group, name, version=head.version))).copies.replicas > 0
+    await _collect_entries(engine, history, earlier, old_path, entries)
     message = message or f"Restore a path from version {number}"
-    return await _publish_edit(
-        engine,
-        [*history, head],
-        head_manifest,
-        manifest,
-        message,
-        is_seeded_by_replica=is_replicated and bool(restored),
-    )
+    return await _publish_restore(host, [*history, head], manifest, entries, message)
+
+
+async def _undelete(host: Host, group: str, name: str, path: str, message: str) -> r.RestoredFile:
+    """Bring back a deleted file, or every file that was deleted from a directory, each in its last state."""
+    check_message(message)
+    await announce_all_versions(host, group, name)
+    engine, history = await host.engine(), await read_history(host, group, name)
+    head = await engine.downloads.fetch_manifest(history[-1], engine.timings.give_up_seconds)
+    states, warnings = await last_states(engine, history, head, path)
+    if not states:
+        if head.find(path) or not head.has_path(path):
+            raise _version_required(f"{group}/{name}", path)
+        return convert_struct(history[-1], r.RestoredFile, is_unchanged=True, warnings=warnings)
+    sources = [version for version in history if version.version in states]
+    entries: list[Entry] = []
+    for version in sources:
+        try:
+            await _collect_entries(engine, history, version, path, states[version.version])
+            entries += states[version.version]
+        except UnfinishedError:
+            # A deletion whose content is gone must not keep the others from being undone.
+            if version is sources[-1] and not entries:
+                raise
+            paths = format_names(sorted(entry.path for entry in states[version.version]))
+            warnings.append(f"Not restored, because no online device has all of them: {paths}")
+    manifest = await asyncio.to_thread(_with_entries, head, entries, path, sources[-1])
+    published = await _publish_restore(host, history, manifest, entries, message or "Restore deleted files")
+    restored = await _update_send_only_folders(host, published)
+    return replace(restored, source_version=sources[-1].version, warnings=(*warnings, *restored.warnings))
+
+
+async def _collect_entries(
+    engine: Engine, history: Sequence[t.FileView], version: t.FileView, path: str, entries: Sequence[Entry]
+) -> None:
+    """Collect the content of entries that a version has at or below `path`. Raises like `_collect`."""
+    with _suggesting_available_version(history, version.version, path):
+        source = await _best_source(
+            engine, history, version, await engine.downloads.manifest_of(version), path
+        )
+        await _collect(engine, source, _file_hashes(entries))
+
+
+async def _publish_restore(
+    host: Host, history: Sequence[t.FileView], manifest: Manifest, entries: Sequence[Entry], message: str
+) -> t.FileView:
+    engine, head = await host.engine(), history[-1]
+    # A replica of the current version completes the new one, provided that it finds this device in the swarm.
+    copies = (await host.read(t.ListCopies(head.group, head.name, version=head.version))).copies
+    is_seeded = copies.replicas > 0 and bool(_file_hashes(entries))
+    parent = await engine.downloads.manifest_of(head)
+    return await _publish_edit(engine, history, parent, manifest, message, is_seeded_by_replica=is_seeded)
+
+
+def _file_hashes(entries: Sequence[Entry]) -> set[bytes]:
+    return {entry.file_hash for entry in entries if isinstance(entry, FileEntry) and entry.size_bytes}
 
 
 async def _publish_edit(

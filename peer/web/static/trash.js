@@ -16,7 +16,7 @@ import {
 import { formatDate, formatSize, formatTime, pluralize } from "/format.js";
 import { useQuery } from "/queries.js";
 import { isAdmin } from "/roles.js";
-import { shareRef, versionRef } from "/routes.js";
+import { shareRef } from "/routes.js";
 
 const FOLDERS_SHOWN = 10;
 const DELETED_SHOWN = 20;
@@ -75,10 +75,10 @@ function DeletedFiles({ folder }) {
   if (!data?.files.length && !data?.warnings.length) {
     return null;
   }
-  const restore = ({ path, version }) =>
+  const restore = ({ path }) =>
     run(async () => {
       const { warnings } = await callAction("client.restore", {
-        shared: versionRef({ ...folder, version }, path),
+        shared: `${shareRef(folder)}/${path}`,
       });
       showToast([`Restored ${path} for everyone.`, ...warnings].join(" "));
     });

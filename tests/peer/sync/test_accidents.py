@@ -176,3 +176,15 @@ async def test_a_checkout_and_an_inbox_ask_nothing(team: Team) -> None:
 )
 def test_the_threshold(earlier: Tally, new: Tally, files_left: int, asks: bool) -> None:
     assert is_mass_loss(sum(recent_tallies([earlier], minute=0), Tally()), new, files_left) == asks
+
+
+@pytest.mark.parametrize("last", ["clients/c", "clients"])
+async def test_restoring_a_directory_brings_back_every_deleted_file(team: Team, last: str) -> None:
+    await team.ben.sync.add(SHARE, allow_mass_deletion=True)
+    write(team.bens, {"clients/b/0": "last state"})
+    await arrives(team.anas / "clients/b/0", "last state")
+    for directory in ("clients/a", "clients/b", last):
+        await team.ben_deletes(directory)
+    assert not (await team.ana.restore(f"{SHARE}/clients")).is_unchanged
+    await team.agree_on(FILES | {"clients/b/0": "last state"})
+    assert (await team.ana.restore(f"{SHARE}/clients")).is_unchanged

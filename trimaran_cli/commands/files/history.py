@@ -237,7 +237,9 @@ def restore(
     share = common.client.restore(
         shared, previous=previous, message=message, file_id=file_id, orphaned=orphaned
     )
-    if share.is_unchanged:
+    if share.is_unchanged and not share.source_version:
+        summary = f"Nothing was changed, because the history has no deleted files of {shared}."
+    elif share.is_unchanged:
         summary = f"Nothing was changed, because {shared} already has the content of version {share.source_version}."
     elif share.source_version:
         source = f"@{share.source_version}" if previous else ""
