@@ -116,7 +116,7 @@ def make_folder(at: DirEntryRef, mode: int) -> None:
         return
     folder = _open_folder(at)
     try:
-        with suppress(PermissionError):  # Some file systems do not support modes.
+        with suppress(OSError):  # Some file systems do not support modes.
             os.fchmod(folder, mode | os.fstat(folder).st_mode & stat.S_ISGID)
     finally:
         os.close(folder)
