@@ -1,4 +1,4 @@
-"""Makes the changes of a two-way folder follow a concurrent move.
+"""Makes the local changes of a synced folder follow a concurrent move.
 
 If the group has the move first, `follow_remote_moves` renames the local changes before the merge. If the group has
 the changes first, the merge leaves them out (`awaiting_local_moves`), and the version that publishes the move
@@ -8,20 +8,22 @@ carries them along (`carry_along`). All functions block.
 from __future__ import annotations
 
 import os
+import stat
 from collections.abc import Callable, Container, Hashable, Mapping
 from contextlib import suppress
 from typing import Final
 
 from cluster.api.durable_files import sync_open_folder
-from peer.home.records import PathIssue, WorkingCopy
+from peer.home.records import FolderConfig, PathIssue, WorkingCopy
 from peer.paths import outermost_paths, with_ancestors
 from peer.storage import sqlite_files
 from peer.storage.atomic import PROCESS_UMASK, Tree, rename_new
-from peer.storage.index import Index, Row, RowChanges
+from peer.storage.index import Index, Row, RowChanges, Signature
 from peer.storage.plan import FOLDER_ROW, has_same_content
 from peer.storage.update import DiskInspector
 from peer.sync.planning import next_version
 from peer.sync.planning.moves import Moves, destination_of, detect_moves
+from peer.sync.private_paths import ignores_of
 from peer.sync.state import transitions
 from peer.sync.state.copies import LiveCopy
 from peer.sync.state.local_state import Change
@@ -56,16 +58,30 @@ def awaiting_local_moves(
     return dict.fromkeys(moves.keys() & with_ancestors(changed), _MOVED)
 
 
+def changed_files(live: LiveCopy, folder: FolderConfig) -> dict[str, Signature]:
+    """Return the edited and new regular files of a two-way or receive-only folder, except ignored ones."""
+    if folder.publishes:
+        return live.local.changed_files
+    found, ignores, files = live.local.observation, ignores_of(live.copy, folder), {}
+    for path in (*found.changes, *found.added):
+        with suppress(OSError):
+            status = (live.copy.folder / path).lstat()
+            if stat.S_ISREG(status.st_mode) and not ignores.covers(path):
+                files[path] = Signature.from_stat(status)
+    return files
+
+
 def follow_remote_moves(
     live: LiveCopy,
     rows: dict[str, Row],
     wanted: next_version.Tree,
+    changed: Mapping[str, Signature],
     awaited: Mapping[str, bytes],
     *,
     is_protected: Callable[[str], bool],
     conflict_label: str,
 ) -> list[str]:
-    """Rename the edited and new files that the version `wanted` has moved, and return their new paths.
+    """Rename the `changed` files that the version `wanted` has moved, and return their new paths.
 
     `awaited` has the next hash of the files whose update has not arrived. They move too, so that the user keeps the
     old content until then.
@@ -91,7 +107,7 @@ def follow_remote_moves(
     outdated = {path: rows[path].signature for path in awaited if moves.get(path)}
     followed, vacated, moved_rows = [], [], {}
     with Tree(copy.folder) as sources, Tree(copy.folder) as targets:
-        for path, signature in (outdated | local.changed_files).items():
+        for path, signature in (outdated | dict(changed)).items():
             destination = destination_of(path, moves, conflict_label)
             if destination == path or is_protected(path) or is_protected(destination):
                 continue
@@ -109,7 +125,9 @@ def follow_remote_moves(
                     vacated.append(path)
         # A new directory that is left empty would bring back its parent's old name.
         filled = set(with_ancestors(followed))
-        for path in sorted(local.observation.changes.keys() - rows.keys(), reverse=True):
+        for path in sorted(
+            {*local.observation.changes, *local.observation.added} - rows.keys(), reverse=True
+        ):
             if destination_of(path, moves, conflict_label) in filled:
                 with suppress(OSError):
                     emptied = sources.at(path)

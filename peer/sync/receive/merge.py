@@ -50,6 +50,7 @@ from peer.storage.update import DiskInspector
 from peer.sync import errors
 from peer.sync.follow_moves import (
     awaiting_local_moves,
+    changed_files,
     drop_superseded_files,
     follow_remote_moves,
     local_moves,
@@ -213,10 +214,10 @@ class Merger:
     ) -> dict[str, PathIssue]:
         """Apply the version's moves to the local changes, and return the paths that must wait for a local move."""
         copy, local, index = job.copy, job.live.local, self._store.index
-        if job.folder is None or not job.is_two_way:
+        if job.folder is None or job.policy is not Policy.MERGE:
             return {}
         awaited = self._awaited_content(copy, {path: rows[path] for path in rows.keys() - wanted.keys()})
-        if not (local.observation.changes or awaited):
+        if not (local.observation.changes or local.observation.added or awaited):
             return {}
         private_paths = private_paths_of(self._store, copy, job.folder)
 
@@ -226,8 +227,16 @@ class Merger:
 
         label = conflict_label(copy.user, time.time())
         job.followed += follow_remote_moves(
-            job.live, rows, wanted, awaited, is_protected=is_protected, conflict_label=label
+            job.live,
+            rows,
+            wanted,
+            changed_files(job.live, job.folder),
+            awaited,
+            is_protected=is_protected,
+            conflict_label=label,
         )
+        if not job.is_two_way:
+            return {}  # Its own moves are never published.
         return awaiting_local_moves(local_moves(index, copy, local.observation.changes), rows, wanted)
 
     def _awaited_content(self, copy: WorkingCopy, rows: Mapping[str, Row]) -> dict[str, bytes]:

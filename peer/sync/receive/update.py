@@ -180,7 +180,7 @@ class Receiver:
         async with download.manifest_in_turn(job.copy.top) as manifest:
             await self._file_fetcher.reuse_unlisted(job, download, manifest)
             # Local changes follow a move only if a scan has found them, and their events may still be on the way.
-            if job.is_two_way and (
+            if job.policy is Policy.MERGE and (
                 vacated := await asyncio.to_thread(self._merger.vacated_paths, job, manifest)
             ):
                 await self._scanner.scan(job.live, vacated)
