@@ -121,7 +121,18 @@ class SyncEngine:
         guard = ReplaceGuard(agent, store, offers, fetcher, copies)
         spool = SpooledFiles(store, trash, copies, renames)
         share_publisher = SharePublisher(
-            agent, store, offers, downloads, copies, scanner, hashing, sender, guard, spool, file_threads
+            agent,
+            store,
+            offers,
+            downloads,
+            copies,
+            scanner,
+            capturer,
+            hashing,
+            sender,
+            guard,
+            spool,
+            file_threads,
         )
         binder = Binder(agent, store, offers, downloads, copies, scanner, divergent)
         rewinder = Rewinder(agent, store, downloads, copies, scanner, hashing)

@@ -12,6 +12,7 @@ from typing import Final
 from cluster.api.batching import batched
 from cluster.api.tasks import TaskSet
 from peer.home.records import WorkingCopy
+from peer.manifest import Manifest
 from peer.storage.eviction import ENTRIES_MAX
 from peer.storage.history import BATCH_FILES, History
 from peer.storage.index import Row, RowChanges, disk_bytes
@@ -44,6 +45,17 @@ class Capturer:
             return set()
         return await asyncio.to_thread(self._history.capture, copy, dict(files[:BATCH_FILES]), 0)
 
+    async def capture_small_share(self, copy: WorkingCopy, manifest: Manifest, version: int) -> None:
+        """Capture all files of a version that `share` has just published, unless it is too large to wait for."""
+
+        def capture() -> None:
+            rows = self._store.index.iter_rows(copy)
+            files = {path: row for path, row in rows if row.is_file and row.signature.size_bytes}
+            self._capture_new(copy, files, version, lambda _: None)
+
+        if manifest.size_bytes <= FOREGROUND_BYTES_MAX and len(manifest.files) <= BATCH_FILES:
+            await asyncio.to_thread(capture)
+
     def capture_later(self, copy: WorkingCopy, rows: RowChanges, version: int) -> None:
         """Capture the published files that have no snapshot yet, in the background."""
         work = partial(self._capture_slowly, copy, rows, version)
@@ -58,10 +70,14 @@ class Capturer:
 
         smallest = _smallest(rows, self._history.file_bytes_max())
         for batch in batched(smallest[: ENTRIES_MAX // 2], BATCH_FILES):
-            known = self._store.index.trash_with_content(copy.group, (row.content for _, row in batch))
-            taken = {(row.share_id, row.content) for row in known if row.is_snapshot}
-            if files := {path: row for path, row in batch if (copy.share_id, row.content) not in taken}:
-                self._history.capture(copy, files, version, pause)
+            self._capture_new(copy, dict(batch), version, pause)
+
+    def _capture_new(self, copy: WorkingCopy, files: dict[str, Row], version: int, on_read: OnRead) -> None:
+        """Capture those of the files that have no snapshot yet. Blocks."""
+        known = self._store.index.trash_with_content(copy.group, (row.content for row in files.values()))
+        taken = {(row.share_id, row.content) for row in known if row.is_snapshot}
+        if new := {path: row for path, row in files.items() if (copy.share_id, row.content) not in taken}:
+            self._history.capture(copy, new, version, on_read)
 
 
 def _smallest(rows: RowChanges, total_bytes: int, urgent: Container[str] = ()) -> list[tuple[str, Row]]:

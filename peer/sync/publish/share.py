@@ -27,6 +27,7 @@ from peer.storage.threads import FileThreads, OnRead
 from peer.sync.planning.next_version import Tree
 from peer.sync.planning.situation import Share, Situation
 from peer.sync.private_paths import scan_options
+from peer.sync.publish.capture import Capturer
 from peer.sync.publish.hashing import Hashing, build_manifest
 from peer.sync.publish.replace_guard import ReplaceGuard, overwrite_warning
 from peer.sync.publish.sender import VersionSender
@@ -50,6 +51,7 @@ class SharePublisher:
     _downloads: Downloads
     _copies: WorkingCopies
     _scanner: Scanner
+    _capturer: Capturer
     _hashing: Hashing
     _sender: VersionSender
     _replace_guard: ReplaceGuard
@@ -200,6 +202,7 @@ class SharePublisher:
                 live.apply(transitions.end_request)
             await self._sender.record_version(live, version, manifest, changed, is_whole=True)
             saved_at, warnings = await self._spool.move_into_place(live) if request.is_spooled else ("", [])
+            await self._capturer.capture_small_share(live.copy, manifest, version.version)
             if request.is_queued:
                 live.apply(transitions.end_request)
                 await self._copies.save(live)

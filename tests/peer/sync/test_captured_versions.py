@@ -86,3 +86,14 @@ async def test_a_snapshot_leaves_the_disk_with_its_version(
     else:
         await ben.call(lambda client: client.groups.leave("boats"))
     await until(is_gone)
+
+
+async def test_a_small_share_can_be_restored_although_nobody_has_fetched_it(
+    devices: Devices, tmp_path: Path
+) -> None:
+    ana = await devices.add("ana")
+    await ana.share(write(tmp_path, note="first") / "note")
+    await ana.share(write(tmp_path, note="second") / "note", replace=True)
+    await ana.restore("boats/note@1")
+    await ana.get("boats/note", tmp_path / "restored")
+    assert (tmp_path / "restored/note").read_text() == "first"
