@@ -16,11 +16,11 @@ from peer.paths import covering_path, outermost_paths, with_ancestors
 from peer.storage.index import FOLDER, FileStatus, Row, Signature
 from peer.storage.plan import Selector, TargetEntry, target_entries
 from peer.sync.follow_moves import drop_superseded_files, local_moves
+from peer.sync.planning.losses import is_mass_deletion
 from peer.sync.planning.moves import Moves
 from peer.sync.planning.next_version import (
     apply_changes,
     carry_along,
-    is_mass_deletion,
     manifest_from_tree,
     next_busy,
     next_manifest,
