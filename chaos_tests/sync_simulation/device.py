@@ -60,14 +60,15 @@ class Device:
         self.history_bytes: int | None = None
         self.edited_at = 0.0  # When the user last changed the folder.
         self.edited_paths: set[str] = set()
-        self.changed_modes: set[Entry] = set()
+        self.ignored: set[str] = set()  # The paths that the ignore file covers, or that are withheld.
+        self.edited_files: set[Entry] = set()
         self._interrupted_updates: set[int] = (
             set()
         )  # The version ids of the updates that a kill has cut short.
 
     @property
     def publishes(self) -> bool:
-        return self.mode == "two-way"
+        return self.mode in ("two-way", "send-only")
 
     @property
     def is_running(self) -> bool:
@@ -100,11 +101,11 @@ class Device:
         return list(engine.sync.copies) if engine else []
 
     def syncs(self, path: str) -> bool:
-        """Whether a path in the folder is neither secret nor excluded."""
+        """Whether a path in the folder is neither secret, ignored nor excluded."""
         is_excluded = self.excludes and (
             path.endswith(EXCLUDED_SUFFIX) or f"/{path}".endswith(f"/{EXCLUDED_PATH}")
         )
-        return not is_excluded and not path.endswith(SECRET)
+        return not is_excluded and not path.endswith(SECRET) and path not in self.ignored
 
     def boot(self) -> None:
         """Start a daemon that accepts calls, but does not sync yet."""

@@ -12,6 +12,7 @@ from cluster.api import types as t
 from peer.chunks import chunk_file
 from peer.manifest import Manifest
 from peer.paths import with_ancestors
+from peer.storage.ignores import IGNORE_FILE
 
 from .disk import walk
 
@@ -76,6 +77,8 @@ class Contents:
         tree = {}
         for entry in walk(folder):
             path = entry.path.removeprefix(f"{folder}/")
+            if path == IGNORE_FILE:
+                continue
             if entry.is_dir():
                 tree[path] = DIRECTORY
                 continue
@@ -91,6 +94,7 @@ class Contents:
         files = {
             file.path: Entry(self._by_hash.get(file.file_hash, CORRUPT), file.executable)
             for file in manifest.files
+            if file.path != IGNORE_FILE
         }
         return (
             dict.fromkeys(

@@ -134,11 +134,17 @@ class Observer:
         tree = self._contents.on_disk(device.folder)
         if tree != self._last_read.get(device):
             self._last_read[device] = tree
-            # A file keeps its local mode when the group moves it.
-            device.edited_paths.update(path for path, entry in tree.items() if entry in device.changed_modes)
+            # A local change follows the group's move of its file.
+            device.edited_paths.update(path for path, entry in tree.items() if entry in device.edited_files)
             self._trace.note(device.name, "  has:", describe(tree))
             self._oracle.check_disk(device, tree)
         return tree
+
+    def has_head(self, device: Device) -> bool:
+        base, history = device.base(), self._tracker.history
+        if base is None or not history or base.version_id != history[-1].version_id:
+            return False
+        return not self._differences(device, base)
 
     def _differences(self, device: Device, version: t.FileView) -> list[str]:
         """Return the paths at which a device should have a version's entry, but does not."""

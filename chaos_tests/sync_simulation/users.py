@@ -64,7 +64,6 @@ class Users:
                 path = choose(files)
                 with self._changing(device, "chmods", path):
                     (device.folder / path).chmod(0o644 if tree[path].executable else 0o755)
-                device.changed_modes.add(tree[path]._replace(executable=not tree[path].executable))
             case "mkdir":
                 path = choose(names)
                 if path not in tree and _can_create(device, tree, path):
@@ -116,6 +115,7 @@ class Users:
         self._trace.event(device.name, action, " to ".join(paths), f"({effects})")
         self._oracle.edited(device, before, after)
         device.edited_at = LOOP.now
+        device.edited_files.update(after[path] for path in changed if after.get(path, DIRECTORY) != DIRECTORY)
         device.edited_paths.update(changed)
         device.disk.touched.update(f"{device.folder}/{path}" for path in changed)
         device.disk.changed.set()

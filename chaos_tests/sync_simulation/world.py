@@ -16,6 +16,7 @@ from trimaran.errors import TrimaranError
 from trimaran.reports import SyncMode
 
 from .device import SHARE, USERS, Device
+from .episodes import Episodes
 from .files import Contents
 from .loop import LOOP, patch
 from .network import NETWORK
@@ -102,6 +103,16 @@ class World:
         if stalls.is_enabled and events:
             await stalls.check_health(self._writers)
             await self._observer.expect_convergence()
+        elif events:
+            await Episodes(
+                self._random,
+                self._writers,
+                self._users,
+                self._observer,
+                self._trace,
+                self._disturb,
+                self._converge,
+            ).play_one()
 
     async def set_up(self, homes: Path) -> None:
         """Start the devices with copies of the logged-in `homes`, and wait until they are idle."""
@@ -150,7 +161,11 @@ class World:
                 self._disconnect(device)
         await self._observer.expect_agreement(pair)
         self._trace.note("", "--- The faults end for all devices.")
+        await self._converge()
+
+    async def _converge(self) -> None:
         for device in self._devices:
+            device.disk.trap = None
             await self._recover(device)
         await self._observer.expect_convergence()
 
@@ -228,11 +243,17 @@ class World:
         await self._during_step(device, lambda: self._kill(device))
 
     async def _fill_disk(self, device: Device) -> None:
-        def fill() -> None:
-            self._trace.event(device.name, "runs out of space")
-            device.disk.is_full = True
+        await self._during_step(device, lambda: self._fill(device))
 
-        await self._during_step(device, fill)
+    def _fill(self, device: Device) -> None:
+        self._trace.event(device.name, "runs out of space")
+        device.disk.is_full = True
+
+    def _disturb(self, device: Device) -> None:
+        if fault := self._random.choice((self._kill, self._fill, None)):
+            device.disk.set_trap(
+                lambda: fault(device), int(self._random.expovariate(1 / 30)), from_rename=False
+            )
 
     async def _race(self, device: Device) -> None:
         def edit() -> None:

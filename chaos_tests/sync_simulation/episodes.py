@@ -1,0 +1,111 @@
+"""Stories that follow the random events of a run: a backup, an ignore rule, and a folder that only sends.
+
+The oracle is not told about the accidents in them. If one spreads, it therefore reports a lost edit or old content.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import shutil
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from typing import Final
+
+from peer.storage.ignores import IGNORE_FILE
+from state_machine import limits
+
+from .device import Device
+from .loop import LOOP, patch
+from .observer import PATIENCE_SECONDS, Observer
+from .trace import Trace
+from .users import Users
+
+_SHARED_FILE: Final = "raw-shared"
+_PRIVATE_FILE: Final = "raw-private"
+
+
+@dataclass
+class Episodes:
+    _random: random.Random
+    _writers: list[Device]
+    _users: Users
+    _observer: Observer
+    _trace: Trace
+    _disturb: Callable[[Device], None]  # Makes a device crash or run out of space soon, or does nothing.
+    _converge: Callable[[], Awaitable[None]]  # Ends the faults, and checks the outcome.
+
+    async def play_one(self) -> None:
+        """Play a random episode, unless the run has ended in a state that needs a user's decision."""
+        if all(map(self._observer.has_head, self._writers)):
+            episode = self._random.choice((self._restore_backup, self._remove_ignore_rule, self._send_only))
+            await episode(*self._random.sample(self._writers, 2))
+            await self._converge()
+
+    async def _edit(self, device: Device) -> None:
+        for _ in range(self._random.randint(1, 4)):
+            self._users.edit(device)
+            await asyncio.sleep(self._random.random() * 2)
+
+    async def _restore_backup(self, device: Device, colleague: Device) -> None:
+        # A state that has left the history counts as an edit.
+        patch(limits, AUTOMATIC_VERSIONS_RETAINED=limits.HISTORY_PER_FILE_MAX)
+        await self._edit(colleague)
+        self._trace.note(device.name, "backs up the folder")
+        backup = shutil.copytree(device.folder, device.folder.with_name("backup"))
+        await self._edit(colleague)
+        await self._converge()
+        self._trace.event(device.name, "restores the folder from a backup")
+        device.kill()
+        shutil.rmtree(device.folder)
+        backup.rename(device.folder)
+        await device.start()
+        self._disturb(device)
+        await self._edit(colleague)
+
+    async def _remove_ignore_rule(self, device: Device, colleague: Device) -> None:
+        self._users.save(colleague, _SHARED_FILE)
+        await self._set_rules(colleague, "", device)
+        await self._set_rules(colleague, "raw-*", device)
+        for writer in self._writers:
+            writer.ignored = {_SHARED_FILE, _PRIVATE_FILE}
+        self._trace.event(device.name, "deletes an ignored file")
+        (device.folder / _SHARED_FILE).unlink()
+        self._users.save(device, _PRIVATE_FILE)
+        self._disturb(device)
+        await self._edit(self._random.choice(self._writers))
+        await self._set_rules(colleague, "*.log", device)
+        for writer in self._writers:
+            writer.ignored = {_PRIVATE_FILE}
+
+    async def _set_rules(self, author: Device, rules: str, receiver: Device) -> None:
+        """Write the ignore file, and wait until another device has it."""
+        self._trace.note(author.name, f"ignores {rules!r}")
+        (author.folder / IGNORE_FILE).write_text(rules)
+        author.disk.touched.add(str(author.folder / IGNORE_FILE))
+        author.disk.changed.set()
+        received, deadline = receiver.folder / IGNORE_FILE, LOOP.now + PATIENCE_SECONDS
+        while not received.exists() or received.read_text() != rules:
+            if LOOP.now > deadline:
+                self._trace.fail("no liveness", f"{receiver.name} lacks the ignore file")
+                return
+            await asyncio.sleep(2)
+            await self._converge()
+
+    async def _send_only(self, device: Device, colleague: Device) -> None:
+        if device.excludes or not all(map(device.syncs, self._observer.read(device))):
+            return  # `sync add` would reject the folder.
+        self._trace.event(device.name, "becomes send-only")
+        device.mode = "send-only"
+        await device.add_folder()
+        for _ in range(2):
+            self._disturb(device)
+            await self._edit(device)
+        await self._converge()
+        # The folder must not undo a colleague's work, which it does not download.
+        await self._edit(colleague)
+        await self._edit(device)
+        await self._observer.check_status(device)
+        self._trace.note(device.name, "becomes two-way")
+        device.mode = "two-way"
+        await device.add_folder()
