@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from cluster.api.device import device_name
+from cluster.api.tasks import finish_in_thread
 from peer.download.downloads import Downloads
 from peer.home.records import FolderConfig, PendingPublish, WorkingCopy
 from peer.manifest import BusyPath, Manifest
@@ -80,7 +81,7 @@ class ChangePublisher:
             # The content is unchanged, but the rows may have new signatures.
             if updates:
                 async with live.lock:
-                    await asyncio.to_thread(live.commit, updates, transitions.keep)
+                    await finish_in_thread(live.commit, updates, transitions.keep)
         else:
             _, tally = await self._loss_guard.measure(live, folder, updates)
             pending = PendingPublish(

@@ -98,7 +98,7 @@ def is_exact_copy(original: Path, copy: Path) -> bool:
     if original.is_symlink():
         return copy.is_symlink() and original.readlink() == copy.readlink()
     if not (original.is_dir() and copy.is_dir()):
-        return original.exists() and copy.exists() and filecmp.cmp(original, copy)
+        return original.exists() and copy.exists() and filecmp.cmp(original, copy, shallow=False)
     names = {entry.name for entry in (*original.iterdir(), *copy.iterdir())}
     return all(is_housekeeping(name) or is_exact_copy(original / name, copy / name) for name in names)
 
