@@ -83,8 +83,8 @@ def surviving_entries(path: str, ours: Side, theirs: Side) -> list[tuple[Entry, 
     is_conflict = len({content_of(entry) for entry, _ in survivors}) == 2
     if is_conflict:
         return survivors
-    # Of two identical files, the one written last stays. The other may be moved away in a third version, and two merges
-    # that each went back to such an entry would together delete the file.
+    # Of two identical files, the one written last stays. Suppose that Ana moves `a` to `b` and back. The old entry at
+    # `a` was deleted by the first move, so a merge that kept it would lose the file when it meets that version.
     survivors.sort(key=lambda pair: -origin_stamp(pair[0]) if isinstance(pair[0], FileEntry) else 0)
     return survivors[:1]
 
@@ -94,6 +94,14 @@ def merge_folders(ours: Side, theirs: Side, stamp: int) -> Manifest:
 
     Only the pages in which the manifests differ are read. If a file has the name of a directory of the other side,
     the file becomes a conflict copy.
+
+    The rule for a single path runs first. Three passes then correct it for files that have changed their paths:
+
+    1. `_drop_superseded`. A merge has renamed Ben's `a` to a conflict copy, while Ben has overwritten `a`. The copy
+       looks new, but has the content that he discarded. This pass comes first, so that no such file is moved.
+    2. `_follow_moves`. Ana has moved `d` to `e`, while Ben has added `d/x`, which becomes `e/x`.
+    3. `_drop_repeated_conflicts`. Two devices have merged the same conflict, and have each made a copy. This pass
+       comes last, because it finds the two copies only once they are in the same directory.
     """
     paths = sorted(ours.manifest.changed_paths(theirs.manifest))
     survivors = {path: surviving_entries(path, ours, theirs) for path in paths}
@@ -144,6 +152,7 @@ def _drop_superseded(survivors: Survivors, side: Side, other: Side) -> None:
         file, rival = side.manifest.find(path), other.manifest.find(path)
         if file is None or file.file_hash in retained_hashes or (rival and rival.file_hash == file.file_hash):
             continue
+        # The other side once had this content, and now lacks it. Only a revert may bring it back.
         is_restored = side.has_reverted_since(other) and other.has_seen(file.stamp, side)
         if other.has_seen(origin_stamp(file), side) and not is_restored:
             entries[:] = [survivor for survivor in entries if survivor[1] is other]

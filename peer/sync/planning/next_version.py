@@ -151,34 +151,45 @@ def carry_along(
     tree or changes in it. They are not on disk, so their rows must not advance.
     """
     carried, vacated = set(), []
+    # Directories come first, so each is at its destination before its entries follow.
     for path, entry in sorted(tree.items()):
-        moved = covering_path(path, moves)
-        # The mover can resolve an ambiguous move only for the files that this device syncs.
-        if moved is None or (moves[moved] is None and (entry.is_folder or not selector.selects(path))):
+        if (destination := _carried_to(path, entry, rows.get(path), moves, selector, conflict_label)) is None:
             continue
-        if not entry.is_folder and has_same_content(rows.get(path), entry) and selector.selects(path):
-            continue  # The mass-deletion guard has blocked its deletion.
-        destination = destination_of(path, moves, conflict_label)
-        if destination == path:
-            continue  # It is a conflict copy already.
-        if entry.link_target and destination.count("/") < path.count("/"):
-            continue  # The link might point out of the share.
-        own = tree.get(destination)
-        if not has_same_content(own, entry):
-            if own is not None and entry.is_folder:
+        # This is usually the moved local file. If that is unedited, the newer entry replaces it.
+        occupant = tree.get(destination)
+        if not has_same_content(occupant, entry):
+            if occupant is not None and entry.is_folder:
                 continue  # A file has that name, and the update resolves this conflict first.
-            if own is not None and not has_same_content(own, rows.get(path)):
+            if occupant is not None and not has_same_content(occupant, rows.get(path)):
                 # Both sides have changed it.
                 destination = _free_conflict_path(destination, conflict_label, tree, parent)
             if parent_of(destination) not in tree or not _can_add(
                 tree, destination, entry, [parent_of(destination)]
             ):
-                continue
+                continue  # Its directory has stayed behind, or the new path is invalid.
             tree[destination] = replace(entry, source_stamp=origin_stamp(entry))
             carried.add(destination)
         vacated.append(path)
     updates |= _remove_entries(tree, rows, dict.fromkeys(vacated))
     return carried
+
+
+def _carried_to(
+    path: str, entry: TargetEntry, row: Row | None, moves: Moves, selector: Selector, conflict_label: str
+) -> str | None:
+    """Return where local moves take an entry that is still at its old path in the tree, or None if it stays."""
+    moved = covering_path(path, moves)
+    # The mover can resolve an ambiguous move only for the files that this device syncs.
+    if moved is None or (moves[moved] is None and (entry.is_folder or not selector.selects(path))):
+        return None
+    if not entry.is_folder and has_same_content(row, entry) and selector.selects(path):
+        return None  # The loss guard holds its deletion.
+    destination = destination_of(path, moves, conflict_label)
+    if destination == path:
+        return None  # It is a conflict copy already.
+    if entry.link_target and destination.count("/") < path.count("/"):
+        return None  # The link might point out of the share.
+    return destination
 
 
 def _remove_entries(tree: dict[str, TargetEntry], rows: Mapping[str, Row], changes: RowChanges) -> RowChanges:

@@ -176,7 +176,7 @@ class Situation(Struct, frozen=True, kw_only=True):
     failures: Mapping[type, Failure] = {}  # The latest failure of each type of step.
     now: float = 0.0  # On the clock of `Failure.retry_at`.
     exclusion: str = ""  # "excluded" or "not-included" if the folder's patterns leave out the whole share.
-    is_elsewhere: bool = False  # Another working copy on this device syncs the share, or published its head.
+    is_elsewhere: bool = False  # Another working copy on this device has published the head.
     # How long this device has known the head, if the head was published while files were still being written.
     # Otherwise it is 0.
     busy_seconds: float = 0.0

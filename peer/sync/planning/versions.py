@@ -8,6 +8,8 @@ case. The other modes follow the head, and wait if it lacks their base.
 
 from __future__ import annotations
 
+from enum import Enum, auto
+
 from cluster.api import types as t
 from peer.home.records import FolderConfig, WorkingCopy
 from peer.sync.planning.situation import (
@@ -16,6 +18,29 @@ from peer.sync.planning.situation import (
     Situation,
 )
 from peer.tracker.group_view import position_of
+
+
+class Fate(Enum):
+    """What has become of a version that this device has built on. ARCHITECTURE.md explains the cases."""
+
+    LISTED = auto()
+    LOST = auto()
+    PRUNED = auto()
+    PRUNED_OR_WITHDRAWN = auto()
+
+
+def fate_of(situation: Situation, version: t.FileView) -> Fate:
+    """Classify a version. Until the history is loaded, every version looks lost or pruned."""
+    if situation.is_listed(version):
+        return Fate.LISTED
+    # Only lost versions stay held without being listed. With another share id, the whole share was lost.
+    if position_of(version) in situation.held or version.file_id != situation.copy.share_id:
+        return Fate.LOST
+    return Fate.PRUNED_OR_WITHDRAWN if _has_withdrawal_since(situation, version) else Fate.PRUNED
+
+
+def _has_withdrawal_since(situation: Situation, version: t.FileView) -> bool:
+    return situation.history is not None and situation.history[-1].withdrawn_revision > version.version_id
 
 
 def has_version(copy: WorkingCopy, version: t.FileView) -> bool:
@@ -33,6 +58,7 @@ def target_version(situation: Situation) -> t.FileView | None:
         return head
     held = _held_versions(situation, head)
     if base is None:
+        # The update fetches the manifest of a first version by itself.
         return next(iter(held), None) if head.parent_id else head
     successor = next((version for version in held if version.includes(base)), None)
     if not _may_be_withdrawn(situation, base):
@@ -42,7 +68,9 @@ def target_version(situation: Situation) -> t.FileView | None:
     if (replacement := replacement_of_base(situation)) is not None:
         if replacement in held:
             return replacement
+        # Wait for the replacement, and settle for a later version only once the search has timed out.
         return successor if position_of(replacement) in situation.unavailable else None
+    # No version includes the base, so it was skipped and then withdrawn. Any later version undoes its changes.
     return next((version for version in held if position_of(version) > position_of(base)), None)
 
 
@@ -80,7 +108,7 @@ def due_merge(situation: Situation, head: t.FileView, ours: t.FileView) -> Merge
         if not ours.includes(theirs):
             return MergeVersions(head.version_id, position_of(ours), position_of(theirs))
     # A version that the trackers have lost has no swarm, so it cannot wait for a successor that is unavailable.
-    absent = situation.unavailable if _is_lost(situation, ours) else ()
+    absent = situation.unavailable if fate_of(situation, ours) is Fate.LOST else ()
     for version in reversed(situation.history or [head]):
         if version.includes(ours) and position_of(version) not in absent:
             return None
@@ -106,25 +134,19 @@ def is_rollback(situation: Situation, head: t.FileView) -> bool:
     copy, history = situation.copy, situation.view.history(head.file_id) or [head]
     if copy.base is None or copy.is_removed or head.includes(copy.base):
         return False
-    if _may_be_withdrawn(situation, copy.base) and not _is_lost(situation, copy.base):
+    if fate_of(situation, copy.base) is Fate.PRUNED_OR_WITHDRAWN:
         return False
     return all(version.is_automatic or position_of(version) <= position_of(copy.base) for version in history)
 
 
 def _may_be_withdrawn(situation: Situation, base: t.FileView) -> bool:
-    """Whether the base has left the history, and was neither provably just pruned, nor lost and not yet republished."""
-    history = situation.history
-    if history is None or situation.is_listed(base):
-        return False
-    if _is_lost(situation, base) and not any(version.includes(base) for version in history):
-        return False
-    return history[-1].withdrawn_revision > base.version_id
-
-
-def _is_lost(situation: Situation, version: t.FileView) -> bool:
-    """Whether a version of this device was lost in a restore, as opposed to being listed, pruned or withdrawn."""
-    is_known = position_of(version) in situation.held or version.file_id != situation.copy.share_id
-    return is_known and not situation.is_listed(version)
+    """Whether the base may have content that must not be published again."""
+    fate = fate_of(situation, base)
+    if fate is Fate.LOST:
+        # Another device may have published the lost changes again, in a version that was then withdrawn.
+        is_republished = any(version.includes(base) for version in situation.history or ())
+        return is_republished and _has_withdrawal_since(situation, base)
+    return fate is Fate.PRUNED_OR_WITHDRAWN
 
 
 def _held_versions(situation: Situation, head: t.FileView) -> list[t.FileView]:

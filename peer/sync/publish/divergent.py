@@ -8,8 +8,10 @@ from __future__ import annotations
 import asyncio
 from dataclasses import dataclass
 
+from cluster.api import types as t
 from peer.download.downloads import Downloads
 from peer.home.records import PendingPublish, WorkingCopy
+from peer.manifest import Manifest
 from peer.paths import covering_path
 from peer.sharing.offers import Offers
 from peer.storage.index import ContentScope, Index
@@ -21,7 +23,7 @@ from peer.sync.planning.situation import MergeVersions, Situation
 from peer.sync.publish.hashing import shareable
 from peer.sync.publish.sender import VersionSender
 from peer.sync.state.copies import LiveCopy, WorkingCopies
-from state_machine.schema.lineage import next_lineage
+from state_machine.schema.lineage import Lineage, next_lineage
 
 
 @dataclass(eq=False)
@@ -44,18 +46,12 @@ class DivergentVersions:
         lineage = next_lineage(
             self._sender.timeline(live), head.lineage if head else None, [ours.lineage, theirs.lineage]
         )
-        is_lost = not situation.is_listed(versions[0]) and versions[0].era != situation.view.era
-        # Pruning marks files like a withdrawal does, so the marks count only if there may have been a withdrawal. Even
-        # then, a merge that includes the head drops the files that were deleted before they were withdrawn.
-        skips_withdrawal = head and head.withdrawn_revision and head.lineage.stamp not in lineage
-        if is_lost and (step.ours not in situation.held or skips_withdrawal):
-            await asyncio.to_thread(reject_withdrawn_files, self._store.index, copy)
-        elif is_lost and copy.is_whole and copy.base and versions[1].precedes_withdrawals_since(copy.base):
-            # As in `FileFetcher.reuse_unlisted`, only the old base shows that their version may have these files.
-            unlisted = await asyncio.to_thread(self._store.index.withdrawn_locations, copy)
-            listed = (file.file_hash for file in theirs.manifest.files)
-            relisted = await asyncio.to_thread(lambda: unlisted.keys() & listed)
-            await self._offers.relist(copy.group, versions[1], relisted)
+        # A version of an earlier era may have been lost, even if this device has seen it pruned or withdrawn.
+        if not situation.is_listed(versions[0]) and versions[0].era != situation.view.era:
+            if _may_republish_withdrawn_files(situation, step, lineage):
+                await asyncio.to_thread(reject_withdrawn_files, self._store.index, copy)
+            else:
+                await self._relist_files(copy, versions[1], theirs.manifest)
         manifest = ours.manifest
         if step.theirs != step.ours:
             ours, theirs = ours.as_folder(copy.name), theirs.as_folder(copy.name)
@@ -72,6 +68,26 @@ class DivergentVersions:
         )
         if version := await self._sender.try_send_version(live, manifest, pending):
             await self._sender.record_merge(live, version, manifest)
+
+    async def _relist_files(self, copy: WorkingCopy, version: t.FileView, manifest: Manifest) -> None:
+        """Serve the local files again that a version has listed since before any withdrawal.
+
+        As in `FileFetcher.reuse_unlisted`, only the old base shows that, so this precedes the merge.
+        """
+        if copy.is_whole and copy.base and version.precedes_withdrawals_since(copy.base):
+            unlisted = await asyncio.to_thread(self._store.index.withdrawn_locations, copy)
+            listed = (file.file_hash for file in manifest.files)
+            relisted = await asyncio.to_thread(lambda: unlisted.keys() & listed)
+            await self._offers.relist(copy.group, version, relisted)
+
+
+def _may_republish_withdrawn_files(situation: Situation, step: MergeVersions, lineage: Lineage) -> bool:
+    """Whether rows with the withdrawn scope must stop the merge of a lost base. Pruning sets that scope too."""
+    if step.ours not in situation.held:
+        return True  # The base itself left the history before the restore.
+    # A file is deleted before it is withdrawn. A merge that includes the head has that deletion, and drops the file.
+    head = situation.head
+    return head is not None and head.withdrawn_revision > 0 and head.lineage.stamp not in lineage
 
 
 def reject_withdrawn_files(index: Index, copy: WorkingCopy) -> None:

@@ -67,6 +67,11 @@ class LossGuard:
     async def _losses_to_hold(
         self, live: LiveCopy, folder: FolderConfig, losses: dict[str, HeldChange], new: Tally
     ) -> dict[str, HeldChange]:
+        """Return those of the new losses whose kind has reached its threshold.
+
+        Suppose that of 88 files, 48 deletions were published, 8 are held, and 4 are new. The index then has 40 rows,
+        `earlier` counts 56 deletions, and 28 files are left. Additions count as negative deletions throughout.
+        """
         copy, local = live.copy, live.local
         modified = local.observation.modified
         # The files that are still being written offset a loss too, such as those of the next checkpoint.

@@ -58,6 +58,7 @@ class ReplaceGuard:
             return manifest
         is_same_size = head.size_bytes == manifest.size_bytes
         checks_loss = request.replace and not request.allow_mass_deletion and head.kind == "folder"
+        # A fetch can take seconds. It is worth that only if the sizes suggest equal content or a mass deletion.
         theirs = None
         if is_same_size or (checks_loss and 2 * manifest.size_bytes < head.size_bytes):
             theirs = await self._fetch_manifest(copy, head, is_required=not request.replace)
@@ -71,27 +72,27 @@ class ReplaceGuard:
             if await asyncio.to_thread(theirs.has_content_of, manifest):
                 return theirs
         if request.replace and not request.force:
-            is_stale = self._would_undo(live, head) or (unseen and not self._is_build_job(copy, head, unseen))
-            # For a user who may not replace the share at all, the trackers' rejection is the better explanation.
-            if is_stale and await self.may_replace(head):
-                raise errors.stale_copy(copy, head, is_own_work=not unseen)
-            if left_out := await asyncio.to_thread(self._excluded_group_files, live, manifest):
-                named = format_names(sorted(path_in_share(path) or path for path in left_out))
-                raise ConflictError(
-                    f"{copy.label} has files that this folder's patterns leave out ({named}). Nothing was shared.",
-                    code="deletes-excluded",
-                    hint="A two-way folder publishes your other changes without them. To delete those files for everyone, add --force.",
-                )
+            await self._reject_outdated_copy(live, head, unseen, manifest)
         if checks_loss and theirs is not None:
-            before, after = len(theirs.files), len(manifest.files)
-            # An empty directory is usually a failed build or an unmounted disk.
-            if is_mass_deletion(before, after) or (before and not after):
-                raise ConflictError(
-                    f"{copy.label} was not published, because {after} of its {format_count(before, 'file')} would remain.",
-                    code="mass-deletion",
-                    hint="If that is intended, add --allow-mass-deletion.",
-                )
+            _reject_mass_deletion(copy, theirs, manifest)
         return manifest
+
+    async def _reject_outdated_copy(
+        self, live: LiveCopy, head: t.FileView, unseen: list[t.FileView], manifest: Manifest
+    ) -> None:
+        """Raise `ConflictError` if the files lack changes of the head, or entries that this device leaves out."""
+        copy = live.copy
+        is_stale = self._would_undo(live, head) or (unseen and not self._is_build_job(copy, head, unseen))
+        # For a user who may not replace the share at all, the trackers' rejection is the better explanation.
+        if is_stale and await self.may_replace(head):
+            raise errors.stale_copy(copy, head, is_own_work=not unseen)
+        if left_out := await asyncio.to_thread(self._excluded_group_files, live, manifest):
+            named = format_names(sorted(path_in_share(path) or path for path in left_out))
+            raise ConflictError(
+                f"{copy.label} has files that this folder's patterns leave out ({named}). Nothing was shared.",
+                code="deletes-excluded",
+                hint="A two-way folder publishes your other changes without them. To delete those files for everyone, add --force.",
+            )
 
     async def unseen_versions(self, copy: WorkingCopy, head: t.FileView) -> list[t.FileView]:
         """Return the versions by other users or two-way folders that are newer than a working copy's base.
@@ -103,6 +104,7 @@ class ReplaceGuard:
             return []
         with translated_errors():
             history = await self._agent.client.list_versions(head.group, head.name)
+        # In a share that all may edit, the user's own automatic version may have merged the work of others.
         return [
             version
             for version in history.versions
@@ -183,6 +185,17 @@ class ReplaceGuard:
             for path in dropped
             if ignores.covers(path) or (folder.receives and not selector.selects(path))
         ]
+
+
+def _reject_mass_deletion(copy: WorkingCopy, theirs: Manifest, manifest: Manifest) -> None:
+    before, after = len(theirs.files), len(manifest.files)
+    # An empty directory is usually a failed build or an unmounted disk.
+    if is_mass_deletion(before, after) or (before and not after):
+        raise ConflictError(
+            f"{copy.label} was not published, because {after} of its {format_count(before, 'file')} would remain.",
+            code="mass-deletion",
+            hint="If that is intended, add --allow-mass-deletion.",
+        )
 
 
 def overwrite_warning(head: t.FileView, unseen: list[t.FileView]) -> str:

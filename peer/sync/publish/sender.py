@@ -178,22 +178,7 @@ class VersionSender:
         manifest = await asyncio.to_thread(store.manifest, pending.manifest_id)
         head = situation.head
         if step.version is None and manifest and head and head.withdrawn_revision > pending.parent_id:
-            # The version may have been accepted and then withdrawn. Only a retry with its idempotency key shows that.
-            try:
-                step = Confirm(await self._send(live, manifest, pending))
-            except TrimaranError as error:
-                if not _is_rejection(error):
-                    raise
-                # After these errors, only another successor of the parent proves that the first attempt failed.
-                is_unknown = error.code in ("request-too-old", "request-mismatch") and all(
-                    version.parent_id != pending.parent_id for version in situation.history or ()
-                )
-                if is_unknown and situation.folder:
-                    # A command would wait for the pending version forever, so it fails too.
-                    live.apply(transitions.end_request)
-                    failure = errors.maybe_withdrawn(situation.folder)
-                    live.finish_request(failure)
-                    raise failure from error
+            step = Confirm(await self._find_withdrawn_version(live, situation, manifest, pending))
         parent = None
         if pending.parent_manifest_id:
             parent = await asyncio.to_thread(store.manifest, pending.parent_manifest_id)
@@ -218,11 +203,38 @@ class VersionSender:
             for path, row in rows.items():
                 if row is not None and row.is_file and is_behind_link(copy, path):
                     rows[path] = replace(row, is_dereferenced=True)
+            # The carried paths are not on disk, so their rows would make them look deleted.
             return rows | dict.fromkeys(pending.carried)
 
         updates = await asyncio.to_thread(rebased_rows)
         await self.record_version(live, step.version, manifest, updates, is_whole=parent is None)
         await self._scanner.scan(live)
+
+    async def _find_withdrawn_version(
+        self, live: LiveCopy, situation: Situation, manifest: Manifest, pending: PendingPublish
+    ) -> t.FileView | None:
+        """Return the version that an unlisted pending one became, or None if it was rejected.
+
+        Raises `TrimaranError` if the trackers no longer know. The version then stays pending, which stops the folder,
+        until the user has reviewed the files and repeats `sync add`.
+        """
+        # The version may have been accepted and then withdrawn. Only a retry with its idempotency key shows that.
+        try:
+            return await self._send(live, manifest, pending)
+        except TrimaranError as error:
+            if not _is_rejection(error):
+                raise
+            # After these errors, only another successor of the parent proves that the first attempt failed.
+            is_unknown = error.code in ("request-too-old", "request-mismatch") and all(
+                version.parent_id != pending.parent_id for version in situation.history or ()
+            )
+            if is_unknown and situation.folder:
+                # A command would wait for the pending version forever, so it fails too.
+                live.apply(transitions.end_request)
+                failure = errors.maybe_withdrawn(situation.folder)
+                live.finish_request(failure)
+                raise failure from error
+        return None
 
     async def _send(self, live: LiveCopy, manifest: Manifest, pending: PendingPublish) -> t.FileView:
         """Send a pending version to the trackers, as a compare-and-set on its parent. This saves nothing."""

@@ -1,6 +1,7 @@
 """Decides which paths an update must leave alone.
 
-A guard returns a `PathIssue` for each such path, and the other paths are updated as usual. All functions block.
+A guard returns a `PathIssue` for each such path, and the other paths are updated as usual. Only an unsafe
+root fails the whole update. All functions block.
 
 A skipped path keeps its old row, so a local edit to it cannot be published (see `apply_changes`). The update then fails
 and is retried, unless the issue's code is one of the place stage's `_PERSISTENT_ISSUES`. In that case the working copy

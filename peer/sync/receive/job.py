@@ -86,13 +86,17 @@ class UpdateJob:
         copy, base, version = self.copy, self.copy.base, self.version
         if base is None:
             return False
+        # Without any withdrawal, the versions were only pruned, and a two-way folder publishes its files anyway.
         if self.is_two_way and not version.withdrawn_revision:
             return True
         # An outstanding path may still have a file that was withdrawn before the base.
         if copy.outstanding is None or covering_path(path, copy.outstanding):
             return False
+        # This version listed the file before it could be withdrawn, so the file never left the history. A one-way
+        # folder has not agreed to publish, so it also requires the same author.
         if version.precedes_withdrawals_since(base):
             return self.is_two_way or base.shared_by == version.shared_by
+        # After a withdrawal, only the base's author may list the file again, and only by hand.
         return base.shared_by == version.sole_author
 
     @property
@@ -117,14 +121,14 @@ class UpdateJob:
         copy, plan = self.copy, work.plan
         steps = chain(plan.drops, plan.puts, plan.keeps)
         paths = chain((step.path for step in steps), plan.deleted_rows, work.issues)
-        outstanding = frozenset(islice(paths, OUTSTANDING_MAX))
+        outstanding = list(islice(paths, OUTSTANDING_MAX + 1))
         # The list is valid only for the saved selection, which changes when the update finishes.
         is_known = (
             self.policy is Policy.MERGE
             and not work.has_unlisted_issues
             and (work.takes_all or copy.selection == self.selection)
         )
-        return outstanding if is_known and not any(paths) else None
+        return frozenset(outstanding) if is_known and len(outstanding) <= OUTSTANDING_MAX else None
 
 
 def unplaced_content(work: Work) -> set[bytes]:

@@ -1,4 +1,4 @@
-"""Fetches the manifests that two-way folders lack, in the background, so that no step waits for an absent device."""
+"""Fetches the manifests of `missing_versions` in the background, so that no step waits for an absent device."""
 
 from __future__ import annotations
 

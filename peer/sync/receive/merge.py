@@ -117,20 +117,11 @@ class Merger:
         outside = [path for path in rows.keys() - wanted.keys() if not selector.selects(path)]
         if job.is_partial_get:
             job.result.outdated_files = sum(_is_outdated(manifest, path, rows[path]) for path in outside)
-        takes_all = not outside and (subtrees is None or not copy.selection.has_patterns)
-        if takes_all and job.selection.has_patterns:
-            takes_all = len(wanted) == len(target_entries(manifest, copy.top, subtrees=subtrees))
+        takes_all = not outside and _selects_all(job, manifest, wanted, subtrees)
         trusted = self._trusted_content(job, plan, rows)
         if (checked_by := self._checking_folder(job, plan, rows)) is None:
             pair_moves(plan, rows)  # A check reads the new files from the staging folder.
-        needed = {item.number: item.content for item in plan.new_files.values()}
-        # Any member can guess a hash, so a file that merely has the right one is served only after a
-        # download.
-        adopts_as_is = job.policy is Policy.ADD or (job.folder is not None and bool(job.folder.name))
-        if not adopts_as_is:
-            needed |= {
-                item.number: item.content for item in unchanged_files(plan) if item.content not in trusted
-            }
+        needed = _needed_files(job, plan, trusted)
         return Work(plan, rows, needed, trusted, takes_all, wanted, checked_by, plan.issues)
 
     def vacated_paths(self, job: UpdateJob, manifest: Manifest) -> list[str]:
@@ -142,12 +133,20 @@ class Merger:
     def _guarded_plan(self, job: UpdateJob, wanted: Tree, rows: dict[str, Row], on_read: OnRead) -> Plan:
         """Follow moves, and make a plan without the paths that the guards reject.
 
+        Following moves renames files and commits their rows, and changes `rows` in place to match.
+
         Some guards need a plan to examine, so a second plan is made if they reject anything.
         """
         copy, store = job.copy, self._store
         with atomic.Tree(copy.folder) as tree:
             reads_all = job.request is not None and not job.outdated_plans
             look = DiskInspector(tree, copy, rows, store, on_read, reads_all=reads_all)
+            blocked = guards.skipped_paths(job, wanted, rows)
+            moved = self._follow_moves(job, rows, wanted, blocked)
+            blocked |= moved
+            if job.is_two_way:
+                unmoved = job.live.local.observation.changes.keys() - blocked
+                job.followed += drop_superseded_files(job.live, rows, wanted, look, unmoved)
             plan_with = partial(
                 make_plan,
                 wanted,
@@ -158,12 +157,7 @@ class Merger:
                 local=self._changes_to_revert(job, tree, wanted),
                 conflict_label=conflict_label(copy.user, time.time()),
             )
-            blocked = guards.skipped_paths(job, wanted, rows)
-            moved = self._follow_moves(job, rows, wanted, blocked)
-            blocked |= moved
-            if job.is_two_way:
-                unmoved = job.live.local.observation.changes.keys() - blocked
-                job.followed += drop_superseded_files(job.live, rows, wanted, look, unmoved)
+
             plan = plan_with(blocked=blocked)
             obstacles = guards.unwritable_paths(job, plan)
             private = guards.blocked_private_paths(store, job, plan)
@@ -314,6 +308,26 @@ class Merger:
                 and not covering_path(step.path, private)
             }
         return trusted | self._store.index.statuses(job.copy.group, unchanged - trusted).keys()
+
+
+def _selects_all(job: UpdateJob, manifest: Manifest, wanted: Tree, subtrees: set[str] | None) -> bool:
+    """Whether the patterns leave out no entry of the version, given the `wanted` entries of the planned subtrees."""
+    if subtrees is not None and job.copy.selection.has_patterns:
+        return False  # An earlier update has left something out, possibly elsewhere.
+    if not job.selection.has_patterns:
+        return True
+    return len(wanted) == len(target_entries(manifest, job.copy.top, subtrees=subtrees))
+
+
+def _needed_files(job: UpdateJob, plan: Plan, trusted: set[bytes]) -> dict[int, bytes]:
+    """Return the hashes of the files to download, by their index in the manifest."""
+    needed = {item.number: item.content for item in plan.new_files.values()}
+    # Any member can guess a hash, so a file that merely has the right one is served only after a
+    # download.
+    adopts_as_is = job.policy is Policy.ADD or (job.folder is not None and bool(job.folder.name))
+    if not adopts_as_is:
+        needed |= {item.number: item.content for item in unchanged_files(plan) if item.content not in trusted}
+    return needed
 
 
 def _has_false_size(item: TargetEntry, row: Row | None) -> bool:

@@ -127,66 +127,30 @@ class Placer:
         await finish_even_if_cancelled(self._apply(job, work, batch, is_last=is_last))
 
     async def _apply(self, job: UpdateJob, work: Work, batch: Plan, *, is_last: bool) -> None:
-        """Execute one batch, save its rows, and offer its files."""
+        """Execute one batch, save its rows, and offer its files.
+
+        After a crash in the middle, the journal has the rows of the files that were placed. The record that was saved
+        with it asks for a full update, which does the rest.
+        """
         live, copy, download = job.live, job.copy, job.result.download
         now = max(time.time(), self._agent.clock.tracker_time_seconds() or 0)  # Either clock may be wrong.
 
-        is_trusted = work.trusted.__contains__
-
-        def record_switch(inode: int) -> None:
-            switch = PendingSwitch(job.version, Selection() if work.takes_all else job.selection, inode)
-            live.commit(None, transitions.begin_switch, switch)
-
         def apply_plan(_: OnRead) -> Outcome:
-            umask = job.request.umask if job.request else None
-            updater = Updater(
-                live.copy,
-                work.rows,
-                self._store,
-                download.staging,
-                now,
-                job.policy,
-                umask,
-                protects_idle_databases=job.is_two_way,
-            )
-            # A mirror keeps no local files, so it has none to protect.
-            is_mirror = job.policy is Policy.MIRROR or work.checked_by is not None
-            changed = (step.path for step in (*batch.drops, *batch.puts) if not is_mirror)
-            settings = live.synced_folder or folder_settings.for_copy(self._store.database, copy, None)
-            with ignores_of(copy, settings).protecting(changed):
-                outcome = updater.apply_plan(
-                    batch, is_trusted, is_atomic=work.checked_by is not None, before_switch=record_switch
-                )
-            issues = work.issues | outcome.issues
-            if not fits_issue_limit(self._copies, job, issues):
-                # One path that the disk has rejected is enough to keep the update incomplete, so that it is retried.
-                rejected = (item for item in outcome.issues.items() if item[0] not in work.issues)
-                issues = work.issues | dict(islice(rejected, 1))
-                work.has_unlisted_issues = True
-            work.issues = issues
-            for path in outcome.rows.keys() - issues.keys():
-                work.wanted.pop(path, None)  # The later batches of a large share need this memory.
-            if outcome.rows:
-                advance_marker(live)
-            if job.is_two_way:
-                live.apply(transitions.add_leftovers, outcome.remaining_folders.values())
-            # The files have changed even if their rows cannot be saved. The journal then has the rows.
-            live.apply(transitions.advance_base, job.version, None, issues)
-            live.commit(
-                outcome.rows, transitions.advance_base, job.version, job.outstanding_paths(work), issues
-            )
+            outcome = self._write_batch(job, work, batch, now)
+            self._record_batch(job, work, outcome)
             return outcome
 
         async with live.lock:
-            live.apply(transitions.recheck)
+            live.apply(transitions.recheck)  # This is saved with the journal.
             with self._trash.changing(copy.folder):
                 outcome = await self._file_threads.run(apply_plan, author=download.author)
         job.result.trashed += outcome.trashed
-        job.result.is_own_copy |= not all(is_trusted(item.content) for item in unchanged_files(batch))
+        job.result.is_own_copy |= not all(item.content in work.trusted for item in unchanged_files(batch))
         assert download.manifest is not None
         # The rows are durable now, so a first download need not wait until they are looked up again.
+        is_first_download = not work.rows
         has_all_files = (
-            is_last and work.takes_all and not (work.rows or work.issues or job.result.is_own_copy)
+            is_last and work.takes_all and is_first_download and not (work.issues or job.result.is_own_copy)
         )
         await self._offers.offer(copy.group, job.version, download.manifest, has_all_files=has_all_files)
         if outcome.is_outdated and job.outdated_plans + 1 < PLANS_MAX:
@@ -197,6 +161,57 @@ class Placer:
             await self.claim_quota(job, work.plan)
             if outcome.conflict_copies or live.local.observation.changes:
                 self._scanner.schedule(live, outcome.conflict_copies)
+
+    def _write_batch(self, job: UpdateJob, work: Work, batch: Plan, now: float) -> Outcome:
+        """Journal a batch, and change the files. Blocks."""
+        live, copy, download = job.live, job.copy, job.result.download
+
+        def record_switch(inode: int) -> None:
+            switch = PendingSwitch(job.version, Selection() if work.takes_all else job.selection, inode)
+            live.commit(None, transitions.begin_switch, switch)
+
+        umask = job.request.umask if job.request else None
+        updater = Updater(
+            live.copy,
+            work.rows,
+            self._store,
+            download.staging,
+            now,
+            job.policy,
+            umask,
+            protects_idle_databases=job.is_two_way,
+        )
+        # A mirror keeps no local files, so it has none to protect.
+        is_mirror = job.policy is Policy.MIRROR or work.checked_by is not None
+        changed = (step.path for step in (*batch.drops, *batch.puts) if not is_mirror)
+        settings = live.synced_folder or folder_settings.for_copy(self._store.database, copy, None)
+        with ignores_of(copy, settings).protecting(changed):
+            return updater.apply_plan(
+                batch,
+                work.trusted.__contains__,
+                is_atomic=work.checked_by is not None,
+                before_switch=record_switch,
+            )
+
+    def _record_batch(self, job: UpdateJob, work: Work, outcome: Outcome) -> None:
+        """Add a batch's outcome to `work`, and commit its rows with the new base. Blocks."""
+        live = job.live
+        issues = work.issues | outcome.issues
+        if not fits_issue_limit(self._copies, job, issues):
+            # One path that the disk has rejected is enough to keep the update incomplete, so that it is retried.
+            rejected = (item for item in outcome.issues.items() if item[0] not in work.issues)
+            issues = work.issues | dict(islice(rejected, 1))
+            work.has_unlisted_issues = True
+        work.issues = issues
+        for path in outcome.rows.keys() - issues.keys():
+            work.wanted.pop(path, None)  # The later batches of a large share need this memory.
+        if outcome.rows:
+            advance_marker(live)
+        if job.is_two_way:
+            live.apply(transitions.add_leftovers, outcome.remaining_folders.values())
+        # The files have changed even if their rows cannot be saved. The journal then has the rows.
+        live.apply(transitions.advance_base, job.version, None, issues)
+        live.commit(outcome.rows, transitions.advance_base, job.version, job.outstanding_paths(work), issues)
 
     async def _finish(self, job: UpdateJob, work: Work, outcome: Outcome) -> None:
         """Scan the changed paths, and end the update. Raises `TrimaranError` if some paths could not be written."""

@@ -1,6 +1,6 @@
 """The registry of this device's synced folders and working copies, with the run-time state of each.
 
-A working copy belongs to a synced folder by its path alone (see `LiveCopy`).
+A working copy belongs to a synced folder by its path and name; see `LiveCopy.synced_folder`.
 """
 
 from __future__ import annotations
@@ -551,7 +551,7 @@ class WorkingCopies:
         """Delete the rows of the missing paths that a folder's patterns leave out. Raises `OSError`.
 
         Call this before the patterns change, end, or apply to another name. Once such a path is selected again, its row
-        would make it a local deletion, which would be published. Without the row, it is downloaded again. `new_top` is
+        would make it a local deletion. Without the row, it is downloaded again. `new_top` is
         the name that the working copy is about to get, and may already have on disk.
         """
         copy, index = live.copy, self._store.index

@@ -2,6 +2,10 @@
 
 docs/decisions/folder-settings.md explains how settings are kept and inherited.
 
+A *record* is the saved `FolderConfig` of one target at one path. The database returns records oldest first, so in a
+loop the newest one wins. The exclusions of a record that `receives` may only say what not to download. Those of any
+other record, which comes from `share` or a send-only folder, always name private files, and are inherited more widely.
+
 Functions that take the database block, and raise `OSError` if they cannot save.
 """
 
@@ -163,6 +167,7 @@ def _inherit(own: FolderConfig, records: Sequence[FolderConfig]) -> FolderConfig
     for record in reversed(records):
         if _may_have_files_of(own, record):
             if record.include and not own.include:
+                # If no pattern applies here, nothing was included. An empty list would mean everything.
                 own = replace(own, include=_translated(record.include, record, own) or ("!*",))
             # People exclude a directory in order to share it separately.
             exclude = [
@@ -187,7 +192,11 @@ def _may_have_files_of(new: FolderConfig, earlier: FolderConfig) -> bool:
 
 
 def _translated(patterns: Iterable[str], old: FolderConfig, new: FolderConfig) -> tuple[str, ...]:
-    """Return the patterns that match in `new` what these matched in `old`."""
+    """Return the patterns that match in `new` what these matched in `old`.
+
+    From the group folder `~/crew` to `~/crew/docs`, "/docs/diary" becomes "/diary", and "/code/x" is dropped. In the
+    other direction, "/diary" becomes "/docs/diary". A pattern without an inner slash, such as "*.iso", never changes.
+    """
     old_root, new_root = Path(old.path).parts, Path(new.path).parts
     is_in_group_folder = not old.name and new_root[:-1] == old_root
     is_renamed = is_in_group_folder and new.name in old.share_names and new_root[-1] not in old.share_names

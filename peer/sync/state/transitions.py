@@ -292,7 +292,7 @@ def add_outstanding(copy: WorkingCopy, paths: Iterable[str]) -> WorkingCopy:
 def advance_base(
     copy: WorkingCopy, version: t.FileView, outstanding: frozenset[str] | None, issues: dict[str, PathIssue]
 ) -> WorkingCopy:
-    """Take a version as the base while its files arrive. Only `finish_update` makes the working copy complete."""
+    """Take a version as the base while its files arrive. This never makes the working copy complete."""
     return replace(copy, base=version, outstanding=outstanding or None, issues=issues)
 
 
