@@ -135,7 +135,7 @@ class SyncEngine:
             file_threads,
         )
         binder = Binder(agent, store, offers, downloads, copies, scanner, divergent)
-        rewinder = Rewinder(agent, store, downloads, copies, scanner, hashing)
+        rewinder = Rewinder(agent, store, offers, downloads, copies, scanner, hashing)
 
         steps: StepFunctions = {
             s.Get: receiver.get,

@@ -243,3 +243,11 @@ def cannot_move(folder: FolderConfig, path: str, reason: str | None) -> Trimaran
         code="cannot-move",
         hint="For another disk, copy the folder there with `cp -a`, and repeat this command.",
     )
+
+
+def contains_synced_folder(folder: FolderConfig, nested: WorkingCopy) -> TrimaranError:
+    return ConflictError(
+        f"{folder.path} contains the synced folder of {nested.label}. Nothing was changed.",
+        code="cannot-move",
+        hint=f"Move that out first: {command_line('sync move', nested.label, 'DIR')}",
+    )

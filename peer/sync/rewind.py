@@ -22,6 +22,7 @@ from peer.home.records import FolderConfig
 from peer.manifest import Manifest
 from peer.paths import outermost_paths
 from peer.sharing.fetcher import FetchRequest
+from peer.sharing.offers import Offers
 from peer.storage.index import ContentScope, Row, RowChanges
 from peer.storage.plan import FOLDER_ROW, Selector, TargetEntry, target_entries
 from peer.storage.scanner import ScannedFile, scan
@@ -46,6 +47,7 @@ class Rewinder:
 
     _agent: TrackerAgent
     _store: Store
+    _offers: Offers
     _downloads: Downloads
     _copies: WorkingCopies
     _scanner: Scanner
@@ -73,18 +75,32 @@ class Rewinder:
         """Rewind the files of a new or restored folder that equal one of their own listed states."""
         assert situation.folder is not None
         rows: RowChanges = {}
+        versions: list[t.FileView] = []
         if await asyncio.to_thread(live.copy.exists):
             await self._copies.recover_rows(live)
             await self._scanner.scan(live)
             if unknown := await asyncio.to_thread(self._paths_without_rows, live, situation.folder):
-                rows = await self._find_in_history(live, situation, unknown)
+                rows, versions = await self._find_in_history(live, situation, unknown)
         if rows or live.copy.is_restored:
-            await self._commit(live, rows, transitions.finish_adoption)
+            await self._commit(live, rows, transitions.finish_adoption, versions)
         live.has_tried_adoption = True
 
-    async def _commit(self, live: LiveCopy, rows: RowChanges, transition: Transition[[]]) -> None:
+    async def _commit(
+        self,
+        live: LiveCopy,
+        rows: RowChanges,
+        transition: Transition[[]],
+        sources: Collection[t.FileView] = (),
+    ) -> None:
+        """Commit rows, and scan. `sources` are the versions of their content, which may be withdrawn by now."""
+
+        def save() -> None:
+            with live.committing(rows, transition) as copy:
+                for version in sources:
+                    self._offers.mark_files_if_unlisted(copy.group, version)
+
         async with live.lock:
-            await finish_in_thread(live.commit, rows, transition)
+            await finish_in_thread(save)
         await self._scanner.scan(live)
 
     def _paths_without_rows(self, live: LiveCopy, folder: FolderConfig) -> dict[str, Change]:
@@ -104,14 +120,14 @@ class Rewinder:
 
     async def _find_in_history(
         self, live: LiveCopy, situation: Situation, unknown: dict[str, Change]
-    ) -> RowChanges:
-        """Return rows for those of the `unknown` entries that some version has at the same path."""
+    ) -> tuple[RowChanges, list[t.FileView]]:
+        """Return rows for those of the `unknown` entries that some version has at the same path, and those versions."""
         assert situation.folder is not None
         # A two-way folder would publish these files anyway. Any other must not serve what it has not downloaded.
         scope = ContentScope.GROUP if situation.folder.publishes else ContentScope.LOCAL
         hashed: dict[str, Row] = {}
         rows: RowChanges = {}
-        newer = None
+        sources, newer = [], None
         for version in await self._versions_to_compare(live, situation):
             if (manifest := await self._fetch_manifest(live, situation, version)) is None:
                 continue
@@ -123,15 +139,19 @@ class Rewinder:
                 if file.target is not None or file.signature.size_bytes == states[path].size_bytes
             }
             hashed |= await self._hashing.hash_files(live, files)
+            count_before = len(rows)
             for path, state in states.items():
                 if state.is_folder and unknown[path] is FOLDER_ROW:
                     rows[path] = FOLDER_ROW
                 elif path in hashed and hashed[path].content == state.content:
-                    rows[path] = replace(hashed[path], scope=scope, is_published=False)
+                    # This may be the file's last copy, so it gets the protection of a published file in the trash.
+                    rows[path] = replace(hashed[path], scope=scope, is_published=state.is_file)
+            if len(rows) > count_before:
+                sources.append(version)
             if len(rows) == len(unknown):
                 break
             newer = manifest
-        return rows
+        return rows, sources
 
     async def _versions_to_compare(self, live: LiveCopy, situation: Situation) -> list[t.FileView]:
         """Return the versions that the head or the base includes, newest first."""

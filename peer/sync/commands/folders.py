@@ -140,8 +140,12 @@ class Folders:
         """Whether a two-way folder may take over an entry of a group folder, as it does at the default paths."""
         if outer.name or outer.mode != "receive-only" or outer.group != inner.group:
             return False
+        # It would publish the files of a deleted share, or of one whose name this disk may not tell apart.
         has_other_share = any(
-            live.own_folder is None and live.name != inner.name for live in self._copies.at(inner.path)
+            live.name != inner.name or live.copy.is_removed
+            for live in self._copies.in_folder(outer)
+            if live.is_saved or live.copy.path == inner.path
+            if may_overlap(live.copy.path, inner.path)
         )
         return Path(inner.path).parent == Path(outer.path) and not has_other_share
 
@@ -306,6 +310,10 @@ class Folders:
         self._top_level.unavailable.pop(folder, None)
         copies.folders_changed.set()
         for live in members:
+            if folder.name and live.group_folder is not None:
+                live.apply(transitions.join_folder, "")
+                if live.is_saved:
+                    await copies.save_if_possible(live)
             if live.copy.request is not None:
                 continue
             async with copies.suspended(live):
@@ -348,6 +356,9 @@ class Folders:
         async with self._lock, self._top_level.lock(folder.path), AsyncExitStack() as stack:
             if folder not in copies.all_folders():
                 raise errors.cannot_move(folder, moved.path, "another command has changed the folder")
+            for live in copies.within(folder.path):
+                if live.is_nested_in(folder) and await asyncio.to_thread(live.copy.exists):
+                    raise errors.contains_synced_folder(folder, live.copy)
             await self.check(moved, moved_from=folder)
             if (folder.group, moved.path) in copies.folders or await copies.vacate(copies.within(moved.path)):
                 raise errors.move_target_exists(folder, moved.path)

@@ -21,6 +21,7 @@ from peer.manifest import Manifest, ManifestError
 from peer.paths import (
     conflict_label,
     covering_path,
+    may_overlap,
     outermost_paths,
     parent_of,
     path_in_share,
@@ -214,8 +215,13 @@ class Merger:
         if not (local.observation.changes or local.observation.added or awaited):
             return {}
         private_paths = private_paths_of(self._store, copy, job.folder)
+        # Another working copy may publish what moves into it, and the deletion of what moves out.
+        others = (other.path for other in list(self._copies.records.values()) if other.id != copy.id)
+        nested = [path for path in others if path.startswith(f"{copy.path}/")]
 
         def is_protected(path: str) -> bool:
+            if any(may_overlap(str(copy.folder / path), other) for other in nested):
+                return True
             is_unsafe = first_unsafe_path("", [path_in_share(path)]) is not None or is_rule_file(path)
             return is_unsafe or bool(covering_path(path, blocked)) or private_paths.is_private_file(path)
 

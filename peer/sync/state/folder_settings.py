@@ -118,6 +118,7 @@ def for_copy(database: StateDatabase, copy: WorkingCopy, folder: FolderConfig | 
         record
         for record in database.copy_settings(copy)
         if not record.receives
+        or (record.name and record.path == copy.path)
         or (folder is None and (record.publishes or may_overlap(record.path, copy.path)))
     ]
     settings = _resolve(FolderConfig(group=copy.group, name=copy.name, path=copy.path), records)

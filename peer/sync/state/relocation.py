@@ -11,12 +11,14 @@ from __future__ import annotations
 
 import filecmp
 import os
+import time
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
 
 from msgspec.structs import replace
 
+from cluster.api.durable_files import write_durably
 from peer.home.records import FolderConfig, WorkingCopy
 from peer.paths import METADATA_FOLDER, is_housekeeping, path_in_share
 from peer.storage.atomic import remove_tree
@@ -69,7 +71,7 @@ def _writable_marker(live: LiveCopy) -> Path | None:
 def _is_outdated(live: LiveCopy, marker: Path) -> bool:
     try:
         return int(marker.read_bytes()) < live.copy.generation
-    except ValueError:  # A crash or a full disk has left it empty.
+    except ValueError:  # A damaged marker proves nothing.
         return False
     except FileNotFoundError:
         # The backup of a group folder may predate the share. A single share may be in the middle of `rm -r`.
@@ -77,8 +79,9 @@ def _is_outdated(live: LiveCopy, marker: Path) -> bool:
 
 
 def _write_next_generation(live: LiveCopy, marker: Path) -> None:
-    generation = live.copy.generation + 1
-    marker.write_text(str(generation))
+    # The clock keeps the numbers rising after `join_folder` has reset the count.
+    generation = max(live.copy.generation + 1, time.time_ns())
+    write_durably(marker, str(generation).encode())
     live.apply(transitions.note_generation, generation)
 
 

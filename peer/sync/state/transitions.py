@@ -101,7 +101,8 @@ def unbind(copy: WorkingCopy) -> WorkingCopy:
 
 def join_folder(copy: WorkingCopy, name: str) -> WorkingCopy:
     """Belong to the synced folder of the share `name` at this path, or to no such folder for ""."""
-    return replace(copy, synced_as=name)
+    # The marker has another path in a group folder, where it may be missing or old.
+    return copy if copy.synced_as == name else replace(copy, synced_as=name, generation=0)
 
 
 def detach(copy: WorkingCopy) -> WorkingCopy:

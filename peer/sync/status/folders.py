@@ -224,7 +224,12 @@ class FolderReports:
             message = f"another group now has this name; to sync that group: {again}"
             return Status(SyncState.BLOCKED, "group-replaced", message)
         if unsupported := why_mode_is_unsupported(folder, is_file=False):
-            return Status(SyncState.BLOCKED, "not-a-folder", " ".join(unsupported))
+            effect = (
+                "Your files are untouched. Copy any ignore file at the top into the folders that it covers."
+            )
+            return Status(
+                SyncState.BLOCKED, "not-a-folder", f"{unsupported.reason} {effect} {unsupported.advice}"
+            )
         if view.lost_reason:
             return Status(SyncState.BLOCKED, "access-lost", view.lost_reason)
         if self._agent.credentials.login_error is not None:

@@ -8,6 +8,9 @@ import { Dialog, ErrorNote, Icon, SafeName, iconOf, showPrompt, showToast, useAc
 import { formatList, pluralize } from "/format.js";
 import { runJob, runSingleJob } from "/jobs.js";
 
+/** This must agree with `is_rule_file` in the daemon. */
+const RULE_FILE = /(^|\/)(\.trimaranignore|\.gitignore|pyvenv\.cfg|CACHEDIR\.TAG)$/i;
+
 /** Ask whether to publish new versions of existing shares. `warning` is optional. */
 const askToReplace = (group, names, warning) =>
   showPrompt({
@@ -100,11 +103,14 @@ export async function uploadAndShare(target, picked) {
  * Each item is {name, file}: a path below `folder`, and a browser `File`, which an empty directory lacks.
  */
 export async function uploadInto(group, folder, items) {
-  const isDone = await runJob("Uploading", items, ({ name, file }, onProgress) => {
+  const upload = ({ name, file }, onProgress) => {
     const path = [...folder, ...name.split("/")];
     return file ? uploadFile(group, path.slice(0, -1), file, onProgress) : createFolder(group, path);
-  });
-  if (isDone) {
+  };
+  // A file that arrives before the rule that ignores it would be published.
+  const rules = items.filter(({ name }) => RULE_FILE.test(name));
+  const others = items.filter(({ name }) => !RULE_FILE.test(name));
+  if ((await runJob("Uploading", rules, upload)) && (await runJob("Uploading", others, upload))) {
     showToast(
       `${pluralize(items.length, "file")} uploaded to ${folder.at(-1)}. Any replaced files are in the trash.`,
     );

@@ -197,3 +197,12 @@ async def test_the_edits_in_a_receive_only_folder_follow_a_move(team: Team) -> N
     await until(lambda: read(team.bens / "archive") == read(team.anas / "archive") | edits)
     report = await team.ben.until_sync(lambda report: report.reason_code == "local-changes")
     assert str(team.bens / "archive/0") in report.unpublished and not (team.bens / "other").exists()
+
+
+async def test_no_local_file_follows_a_move_into_another_share(team: Team) -> None:
+    await team.ben.sync.add(SHARE, mode="receive-only")
+    await team.ben.send_only(write(team.bens / "out", result="result"))
+    write(team.bens / "other", diary="private")
+    (team.anas / "other").rename(team.anas / "out")
+    await until((team.bens / "out/0").exists)
+    assert (team.bens / "other/diary").exists()

@@ -52,14 +52,20 @@ async def test_a_two_way_folder_works_inside_its_group_folder(
     await arrives(tmp_path / "boats/model/weights", "weights")
     await fails("already-synced", ben.sync.add("boats/new", tmp_path / "boats/model"))
     await fails("already-synced", ben.sync.add("boats", mode="mirror"))
+    await fails("already-synced", ben.sync.add("boats/Model", tmp_path / "boats/Model"))
+    await fails("cannot-move", ben.sync.move("boats", tmp_path / "moved"))
     await ben.restart()
     write(bens, plan="second")
     await arrives(anas / "plan", "second")
     await until_all_up_to_date(ben)
 
+    await ben.sync.add("boats/work", exclude=["diary"])
     await ben.sync.remove("boats/work")
     write(anas, plan="third")
     await arrives(bens / "plan", "third")
+    await until_all_up_to_date(ben)
+    await ben.share(write(bens, diary="private"), replace=True)
+    assert await ben.file_paths("boats/work") == ["plan"]
 
 
 @pytest.mark.parametrize("name", ["work", "WORK"])
