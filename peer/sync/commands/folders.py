@@ -150,8 +150,11 @@ class Folders:
         return Path(inner.path).parent == Path(outer.path) and not has_other_share
 
     def _would_mix_shares(self, folder: FolderConfig, previous: FolderConfig) -> bool:
-        """Whether a two-way folder would publish the files of another share that is synced at its path."""
-        if folder.mode != "two-way" or folder.name == previous.name:
+        """Whether a two-way folder would publish the files of another share that is synced at its path.
+
+        A group folder would likewise put other shares among the files of a two-way folder.
+        """
+        if "two-way" not in (folder.mode, previous.mode) or folder.name == previous.name:
             return False
         return any(live.head and live.name != folder.name for live in self._copies.in_folder(previous))
 

@@ -58,7 +58,7 @@ def idle_status(situation: Situation) -> Status:
         )
     if disk.changes:
         return Status(SyncState.BLOCKED, "local-changes", f"local changes: {_format_paths(disk.changes)}")
-    if disk.has_stale_paths:
+    if disk.has_stale_paths or disk.presence is not Presence.PRESENT:
         return SYNCING
     if status := missing_version_status(situation):
         return status

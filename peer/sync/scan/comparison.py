@@ -27,7 +27,7 @@ from peer.paths import (
 from peer.storage import sqlite_files
 from peer.storage.atomic import Tree, stores_executable_bit
 from peer.storage.hasher import ctime_to_record
-from peer.storage.ignores import is_rule_file
+from peer.storage.ignores import IGNORED, is_rule_file
 from peer.storage.index import ContentScope, FileStatus, Index, Row, Signature
 from peer.storage.plan import FOLDER_ROW, Selector
 from peer.storage.scanner import UNCHANGED_FILE, Scan, ScannedFile, scan
@@ -242,6 +242,10 @@ class Comparison:
             path
             for path in (*scanned.ignored, *scanned.issues)
             if path in rows and (rows[path].is_folder or ignores.covers(path))
+        )
+        # The scan lists an unchanged file even if a rule matches it.
+        ignored.update(
+            path for path in scanned.files if path in rows and ignores.check(path, is_folder=False) is IGNORED
         )
         elsewhere = (path for path in earlier if not self._is_scanned(path))
         return frozenset(outermost_paths({*ignored, *stale, *skipped, *elsewhere}))

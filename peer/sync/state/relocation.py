@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import filecmp
 import os
+import stat
 import time
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
@@ -21,7 +22,7 @@ from msgspec.structs import replace
 from cluster.api.durable_files import write_durably
 from peer.home.records import FolderConfig, WorkingCopy
 from peer.paths import METADATA_FOLDER, is_housekeeping, path_in_share
-from peer.storage.atomic import remove_tree
+from peer.storage.atomic import remove_tree, stores_executable_bit
 from peer.storage.index import Index, Signature
 from peer.storage.store import Store
 from peer.sync.state import transitions
@@ -116,10 +117,14 @@ def move_records(store: Store, old: WorkingCopy, new: WorkingCopy) -> None:
 
 
 def _differing_paths(index: Index, copy: WorkingCopy) -> Iterator[str]:
-    """Yield the paths of the rows whose entries are missing, or have another size or modification time."""
+    """Yield the paths of the rows whose entries are missing, or have another size, modification time or mode."""
     for path, row in index.iter_rows(copy):
         with suppress(OSError):
-            found = Signature.from_stat(Path(copy.path, path_in_share(path)).lstat())
-            if row.is_folder or replace(found, inode=row.signature.inode) == row.signature:
+            status = Path(copy.path, path_in_share(path)).lstat()
+            has_signature = replace(Signature.from_stat(status), inode=row.signature.inode) == row.signature
+            has_mode = not row.is_file or bool(status.st_mode & stat.S_IXUSR) == row.executable
+            if row.is_folder and stat.S_ISDIR(status.st_mode):
+                continue
+            if has_signature and (has_mode or not stores_executable_bit(copy.storage_root)):
                 continue
         yield path

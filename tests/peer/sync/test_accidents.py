@@ -194,6 +194,7 @@ async def test_the_edits_in_a_receive_only_folder_follow_a_move(team: Team) -> N
     await team.ben.sync.add(SHARE, mode="receive-only")
     write(team.bens / "other", edits := {"0": b"edited", "own/new": b"new"})
     (team.anas / "other").rename(team.anas / "archive")
+    await until((team.bens / "archive").exists)
     await until(lambda: read(team.bens / "archive") == read(team.anas / "archive") | edits)
     report = await team.ben.until_sync(lambda report: report.reason_code == "local-changes")
     assert str(team.bens / "archive/0") in report.unpublished and not (team.bens / "other").exists()
