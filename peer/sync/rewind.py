@@ -37,7 +37,7 @@ from peer.sync.state.local_state import Change
 from peer.tracker.agent import TrackerAgent
 from trimaran.errors import TrimaranError, UnavailableError
 
-# How often a new folder tries again to fetch the head's manifest, before it goes on with the other versions.
+# How often a new folder tries again to fetch a likely manifest, before it goes on with the other versions.
 ADOPTION_RETRIES: Final = 4
 
 
@@ -127,9 +127,14 @@ class Rewinder:
         scope = ContentScope.GROUP if situation.folder.publishes else ContentScope.LOCAL
         hashed: dict[str, Row] = {}
         rows: RowChanges = {}
+        size_bytes = sum(
+            file.signature.size_bytes
+            for file in unknown.values()
+            if isinstance(file, ScannedFile) and file.target is None
+        )
         sources, newer = [], None
         for version in await self._versions_to_compare(live, situation):
-            if (manifest := await self._fetch_manifest(live, situation, version)) is None:
+            if (manifest := await self._fetch_manifest(live, situation, version, size_bytes)) is None:
                 continue
             states = await asyncio.to_thread(_states_of, unknown, live.copy.top, manifest, newer)
             files = {
@@ -164,12 +169,16 @@ class Rewinder:
         return [version for version in reversed(history) if any(other.includes(version) for other in current)]
 
     async def _fetch_manifest(
-        self, live: LiveCopy, situation: Situation, version: t.FileView
+        self, live: LiveCopy, situation: Situation, version: t.FileView, size_bytes: int
     ) -> Manifest | None:
-        """Return a version's manifest, or None if no peer sends it. Its files may then become conflict copies."""
+        """Return a version's manifest, or None if no peer sends it. Its files may then become conflict copies.
+
+        A new folder waits for the likely versions: the head, and those that have the size of its own files.
+        """
         assert situation.folder is not None and situation.head is not None
         failure = live.failures.get(Adopt)
-        must_wait = live.copy.base is None and version.version_id == situation.head.version_id
+        is_likely = version.version_id == situation.head.version_id or version.size_bytes == size_bytes
+        must_wait = live.copy.base is None and is_likely
         patience_seconds = self._agent.timings.unavailable_seconds if must_wait else 0
         request = FetchRequest(
             live.copy.group, live.name, version.manifest_id, patience_seconds=patience_seconds
