@@ -69,6 +69,12 @@ async def devices(tmp_path: Path, request: pytest.FixtureRequest) -> AsyncIterat
 
 
 @pytest.fixture
+def large_shares(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Make every share too large for `share` to take snapshots, so that overwriting a file loses its content."""
+    monkeypatch.setattr("peer.sync.publish.capture.SMALL_SHARE_BYTES_MAX", 0)
+
+
+@pytest.fixture
 def tmp_path(tmp_path: Path) -> Iterator[Path]:
     """A daemon outlives the command that started it if it shares something. None may outlive its test."""
     yield tmp_path

@@ -20,6 +20,7 @@ from peer.storage.store import Store
 from peer.storage.threads import Author, FileThreads, OnRead
 
 FOREGROUND_BYTES_MAX: Final = 64 << 20  # A publish waits for this much, and for one batch of files at most.
+SMALL_SHARE_BYTES_MAX: Final = FOREGROUND_BYTES_MAX
 # The pause after each new chunk in the background, which limits it to about 30 MB/s.
 PAUSE_SECONDS: Final = 0.002
 # The pause while the store has served a transfer within this time. Capturing then almost stops.
@@ -53,7 +54,7 @@ class Capturer:
             files = {path: row for path, row in rows if row.is_file and row.signature.size_bytes}
             self._capture_new(copy, files, version, lambda _: None)
 
-        if manifest.size_bytes <= FOREGROUND_BYTES_MAX and len(manifest.files) <= BATCH_FILES:
+        if manifest.size_bytes <= SMALL_SHARE_BYTES_MAX and len(manifest.files) <= BATCH_FILES:
             await asyncio.to_thread(capture)
 
     def capture_later(self, copy: WorkingCopy, rows: RowChanges, version: int) -> None:

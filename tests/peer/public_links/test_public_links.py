@@ -259,6 +259,7 @@ async def test_links_have_the_same_url_after_a_restart(
             await asyncio.sleep(0.05)
 
 
+@pytest.mark.usefixtures("large_shares")
 async def test_corrupt_data_is_never_served(ana: Device, http: aiohttp.ClientSession, tmp_path: Path) -> None:
     _, link = await share_and_link(ana, tmp_path)
     corrupt(tmp_path / NAME)
@@ -298,6 +299,7 @@ async def test_a_new_version_keeps_the_grant(devices: Devices, ana: Device, tmp_
     assert (await trackers.show_file("boats", NAME)).public_link_grant == before
 
 
+@pytest.mark.usefixtures("large_shares")
 async def test_a_link_serves_the_unchanged_files_after_a_new_version_and_nothing_later(
     devices: Devices, ana: Device, http: aiohttp.ClientSession, tmp_path: Path
 ) -> None:

@@ -76,6 +76,7 @@ async def test_a_copy_counts_although_its_daemon_stops_before_the_next_announcem
     assert copies is not None and copies.all == 2
 
 
+@pytest.mark.usefixtures("large_shares")
 async def test_status_looks_at_each_version_that_a_device_has(crew: Crew) -> None:
     ana, model = crew["ana"], crew.directory / "model"
     for content in (b"1", b"22"):  # The first version is lost before there is a replica.
@@ -109,6 +110,7 @@ async def test_status_looks_at_each_version_that_a_device_has(crew: Crew) -> Non
     await says(crew, "1 of 2 replicas, on cho/cho", "Start ben/ben", "trimaran replica add boats")
 
 
+@pytest.mark.usefixtures("large_shares")
 async def test_redundancy_needs_online_replicas_and_an_admin_can_fix_each_problem(crew: Crew) -> None:
     model = write(crew.directory / "model", weights=b"1")
     await crew.add_replica("ben")
@@ -217,6 +219,7 @@ async def test_the_wait_outlasts_a_tracker_outage(crew: Crew) -> None:
 
 
 @pytest.mark.parametrize("is_modified", [False, True])
+@pytest.mark.usefixtures("large_shares")
 async def test_an_access_key_waits_although_its_own_copy_is_not_counted(
     crew: Crew, is_modified: bool
 ) -> None:

@@ -601,6 +601,7 @@ async def test_the_last_copies_of_a_device_are_named(crew: Crew) -> None:
     assert (await crew["ana"].replicas.last_copies("boats")).names == ["twice"]
 
 
+@pytest.mark.usefixtures("large_shares")
 async def test_the_last_copies_of_a_replica_include_earlier_versions_and_removed_files(crew: Crew) -> None:
     await crew.add_replica("ben")
     await crew.share_two_versions()

@@ -52,6 +52,7 @@ async def test_a_share_that_is_deleted_right_after_its_restore_stays_on_the_repl
     assert await crew.fetch("model@1") == first
 
 
+@pytest.mark.usefixtures("large_shares")
 async def test_a_version_is_restored_from_parts_on_several_devices(crew: Crew) -> None:
     first = {"one": BIG, "two": BIG[::-1]}
     await crew["ana"].share(model := write(crew.directory / "model", first), "boats")

@@ -23,6 +23,7 @@ from trimaran.errors import TrimaranError
 from trimaran.reports import State
 
 
+@pytest.mark.usefixtures("large_shares")
 async def test_unneeded_manifests_are_deleted(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -154,6 +154,7 @@ async def test_only_changed_pieces_of_a_new_version_are_fetched(devices: Devices
     assert report.received_bytes <= 2 * (256 << 10)
 
 
+@pytest.mark.usefixtures("large_shares")
 async def test_a_restarted_peer_shares_again_without_hashing(devices: Devices, tmp_path: Path) -> None:
     kept, edited = random_file(tmp_path / "kept.bin", 900_000), random_file(tmp_path / "edited.bin", 900_000)
     gone = random_file(tmp_path / "gone.bin", 900_000)
@@ -363,6 +364,7 @@ async def test_unshare_withdraws_the_peer_and_keeps_the_file(devices: Devices, t
     assert rejected.value.exit_code is Exit.NOT_FOUND
 
 
+@pytest.mark.usefixtures("large_shares")
 async def test_a_deleted_copy_leaves_the_other_copy_shared(devices: Devices, tmp_path: Path) -> None:
     """Two names have the same content. Deleting the file of one name must not withdraw the other name."""
     source = random_file(tmp_path / "hull.bin", 600_000)

@@ -60,6 +60,7 @@ async def test_one_corrupt_piece_costs_only_that_piece_and_no_peer_is_reported(
     assert not reported
 
 
+@pytest.mark.usefixtures("large_shares")
 async def test_a_file_that_vanished_costs_only_itself(devices: Devices, tmp_path: Path) -> None:
     """A folder was shared while a program had a temporary file in it."""
     root = make_folder(tmp_path / "boat")
@@ -162,6 +163,7 @@ async def test_a_corrupt_unfinished_download_serves_no_bad_bytes_and_is_repaired
     assert (tmp_path / "there/hull.bin").read_bytes() == source.read_bytes()
 
 
+@pytest.mark.usefixtures("large_shares")
 async def test_verify_keeps_seeding_the_intact_chunks_of_a_corrupt_file(
     devices: Devices, tmp_path: Path
 ) -> None:

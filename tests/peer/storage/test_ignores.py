@@ -54,28 +54,17 @@ def test_an_unusable_ignore_file_holds_its_own_directory(tmp_path: Path, rules: 
     assert [issue.code for issue in scan(tmp_path, ScanOptions()).issues.values()] == ["ignore-file"]
 
 
-def receive_rules(group_folder: Path, rules: str) -> None:
-    with Ignores(group_folder / IGNORE_FILE, in_group_folder=True).protecting([IGNORE_FILE]):
-        write(group_folder, {IGNORE_FILE: rules})
-
-
-def test_consent_to_a_renamed_share_does_not_cover_its_withheld_files(tmp_path: Path) -> None:
-    write(tmp_path, {IGNORE_FILE: "diary", "docs/diary": "", "docs/readme": ""})
-    receive_rules(tmp_path, "docs")
-    ignores, names = Ignores(tmp_path / "docs", in_group_folder=True), ("docs", "papers")
-    with ignores.protecting(names, renamed=names):
-        (tmp_path / "docs").rename(tmp_path / "papers")
-    ignores.release(["papers"])
-    assert set(scan(tmp_path / "papers", ScanOptions(in_group_folder=True)).files) == {"papers/readme"}
+def receive_rules(root: Path, rules: str) -> None:
+    with Ignores(root).protecting([f"{root.name}/{IGNORE_FILE}"]):
+        write(root, {IGNORE_FILE: rules})
 
 
 def test_consent_to_a_directory_does_not_cover_what_is_exposed_in_it_later(tmp_path: Path) -> None:
     write(tmp_path, {IGNORE_FILE: "out\ndiary", "docs/out/diary": "", "docs/out/readme": ""})
     receive_rules(tmp_path, "diary")
     receive_rules(tmp_path, "")
-    options = ScanOptions(in_group_folder=True)
-    Ignores(tmp_path / "docs", in_group_folder=True).release(["docs/out"])
-    assert set(scan(tmp_path / "docs", options).files) == {"docs/out/readme"}
+    Ignores(tmp_path).release([f"{tmp_path.name}/docs/out"])
+    assert scanned_files(tmp_path) == {"docs/out/readme"}
 
 
 def test_a_rule_that_returns_during_a_scan_exposes_nothing(
@@ -91,13 +80,4 @@ def test_a_rule_that_returns_during_a_scan_exposes_nothing(
 
     with monkeypatch.context() as patch:
         patch.setattr("peer.storage.ignores.compile_ignore_file", compile_slowly)
-        assert not scan(tmp_path / "docs", ScanOptions(in_group_folder=True)).files
-
-
-def test_a_file_stays_withheld_when_its_share_joins_a_group_folder(tmp_path: Path) -> None:
-    docs = write(tmp_path / "docs", {IGNORE_FILE: "diary", "diary": ""})
-    with Ignores(docs, in_group_folder=False).protecting([f"docs/{IGNORE_FILE}"]):
-        (docs / IGNORE_FILE).unlink()
-    assert not scan(docs, ScanOptions(in_group_folder=True)).files
-    Ignores(docs, in_group_folder=True).release(["docs/diary"])
-    assert scan(docs, ScanOptions(in_group_folder=True)).files
+        assert not scanned_files(tmp_path)

@@ -124,7 +124,7 @@ def test_content_of_another_group_is_never_reused(ben: Receiver, tmp_path: Path,
     staging = Staging(tmp_path / "other", group, ben.store)
     staging.want(shared.manifest, range(4), int)
     staging.reserve()
-    staging.reuse(int, {}, {})
+    staging.reuse(int, {})
     staging.close()
     assert staging.missing_bytes == shared.manifest.size_bytes
 

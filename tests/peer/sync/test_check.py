@@ -168,6 +168,7 @@ async def test_a_single_file_is_checked_and_a_new_check_replaces_one_that_hangs(
     assert served.read_text() == "good too"
 
 
+@pytest.mark.usefixtures("large_shares")
 async def test_a_version_is_not_deployed_in_part(devices: Devices, tmp_path: Path) -> None:
     ana, ben, model = await deploy_first(devices, tmp_path)
     await publish(ana, tmp_path, SECOND | {".vscode/tasks.json": b"{}"})
@@ -257,6 +258,7 @@ async def test_nothing_else_writes_into_a_checked_mirror(devices: Devices, tmp_p
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("large_shares")
 async def test_restoring_a_version_that_no_device_has_fails_and_names_an_available_one(
     devices: Devices, tmp_path: Path
 ) -> None:

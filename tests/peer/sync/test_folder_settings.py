@@ -246,7 +246,7 @@ async def test_a_folder_that_receives_warns_that_it_does_not_follow_a_link(
 ) -> None:
     ana = await devices.add("ana")
     (tmp_path / "current").symlink_to(write(tmp_path / "real"))
-    assert "is a link" in (await ana.sync.add("boats", tmp_path / "current")).warnings[0]
+    assert "is a link" in (await ana.sync.add("boats", tmp_path / "current")).warnings[-1]
 
 
 def test_every_option_is_declared_everywhere() -> None:

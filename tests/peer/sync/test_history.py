@@ -41,6 +41,7 @@ async def test_local_content_is_not_downloaded_again(devices: Devices, tmp_path:
     assert (await ben.get("boats/another name", there)).received_bytes == 0
 
 
+@pytest.mark.usefixtures("large_shares")
 async def test_an_old_version_is_served_from_another_devices_trash(devices: Devices, tmp_path: Path) -> None:
     ana, ben, cho = [await devices.add(user) for user in ("ana", "ben", "cho")]
     model = write(tmp_path / "model", weights=BIG, notes=b"good")

@@ -284,7 +284,10 @@ async def test_a_withdrawn_file_does_not_return_through_a_later_version_of_its_a
 async def test_a_deleted_share_does_not_return_through_a_merge_by_its_author(
     devices: Devices, tmp_path: Path
 ) -> None:
-    ana, anas = await devices.add("ana"), write(tmp_path / "anas", leak="secret", note="note")
+    ana, anas = (
+        await devices.add("ana"),
+        write(tmp_path / "anas", {"leak/file": "secret", "note/other": "note"}),
+    )
     await ana.share(anas / "leak")
     (leak,) = await ana.log("boats/leak")
     encoded = await devices.request_manifest(ana, leak.manifest_id)
@@ -293,7 +296,7 @@ async def test_a_deleted_share_does_not_return_through_a_merge_by_its_author(
     await ana.sync.add("boats/note", anas / "note")
     await ana.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
     async with fake_seeder(devices, "mal") as mal:
-        # Ana's folder merges the forged skip, which makes her the author of a version with the deleted manifest.
+        # Ana's folder merges the forged skip, which makes her the author of a version with the deleted file.
         await mal.publish(
             "note", decode_manifest(leak.manifest_id, encoded), lineage=await forged_lineage(mal, (1, 1))
         )

@@ -134,9 +134,9 @@ async def test_a_mirror_does_not_start_publishing_when_an_option_is_added(
     devices: Devices, tmp_path: Path
 ) -> None:
     ana = await devices.add("ana")
-    await ana.sync.add("boats", tmp_path / "mirror", mode="mirror")
-    assert (await ana.sync.add("boats", allow_unsafe=[".vscode"])).mode == "mirror"
-    assert (await ana.sync.add("boats", mode="two-way")).mode == "two-way"
+    await ana.sync.add("boats/site", tmp_path / "mirror", mode="mirror")
+    assert (await ana.sync.add("boats/site", allow_unsafe=[".vscode"])).mode == "mirror"
+    assert (await ana.sync.add("boats/site", mode="two-way")).mode == "two-way"
 
 
 async def test_a_path_that_keeps_changing_does_not_fill_the_trash(

@@ -188,6 +188,7 @@ async def test_a_large_download_continues_across_new_versions(
     assert (crew / "run/weights").read_bytes() == weights
 
 
+@pytest.mark.usefixtures("large_shares")
 async def test_an_unavailable_file_does_not_block_the_rest_of_its_share(
     devices: Devices, crew: Path, tmp_path: Path
 ) -> None:
