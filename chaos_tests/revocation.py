@@ -166,6 +166,7 @@ class Setup:
     async def enable_seeder(self) -> None:
         async with operator.client(self.cluster) as client:
             await client.enable_user(self.seeder.name)
+        self.owner_login = None  # Disabling the user has ended this login too.
         await self.seeder.stop()  # Signing in would move a running daemon to another port.
         await self.seeder.run("login", self.seeder.name)
         await self.seeder.start("--limit-upload", UPLOAD)
