@@ -249,5 +249,5 @@ def contains_synced_folder(folder: FolderConfig, nested: WorkingCopy) -> Trimara
     return ConflictError(
         f"{folder.path} contains the synced folder of {nested.label}. Nothing was changed.",
         code="cannot-move",
-        hint=f"Move that out first: {command_line('sync move', nested.label, 'DIR')}",
+        hint=f"Run `{command_line('sync remove', nested.label)}` first, and add it again afterwards.",
     )

@@ -23,7 +23,7 @@ from peer.manifest import Manifest
 from peer.paths import outermost_paths
 from peer.sharing.fetcher import FetchRequest
 from peer.sharing.offers import Offers
-from peer.storage.index import ContentScope, Row, RowChanges
+from peer.storage.index import ContentScope, Row, RowChanges, TrashReason
 from peer.storage.plan import FOLDER_ROW, Selector, TargetEntry, target_entries
 from peer.storage.scanner import ScannedFile, scan
 from peer.storage.store import Store
@@ -125,6 +125,9 @@ class Rewinder:
         assert situation.folder is not None
         # A two-way folder would publish these files anyway. Any other must not serve what it has not downloaded.
         scope = ContentScope.GROUP if situation.folder.publishes else ContentScope.LOCAL
+        # The history store protects one published state of each file, and that must remain the user's own.
+        trash = await asyncio.to_thread(self._store.index.trash, str(live.copy.folder))
+        protected = {row.path for row in trash if row.reason is TrashReason.SHARED}
         hashed: dict[str, Row] = {}
         rows: RowChanges = {}
         size_bytes = sum(
@@ -150,7 +153,9 @@ class Rewinder:
                     rows[path] = FOLDER_ROW
                 elif path in hashed and hashed[path].content == state.content:
                     # This may be the file's last copy, so it gets the protection of a published file in the trash.
-                    rows[path] = replace(hashed[path], scope=scope, is_published=state.is_file)
+                    rows[path] = replace(
+                        hashed[path], scope=scope, is_published=state.is_file and path not in protected
+                    )
             if len(rows) > count_before:
                 sources.append(version)
             if len(rows) == len(unknown):

@@ -163,7 +163,6 @@ def test_status_prints_labelled_rows(ana: Person, tmp_path: Path) -> None:
     (tmp_path / "plan").write_text("A group without files has no redundancy row.")
     ana.answer("share", str(tmp_path / "plan"))
     ana.answer("sync", "add", "crew", str(tmp_path / "synced"))
-    wait_until(lambda: (tmp_path / "synced/plan").exists(), 60, "the download")
     wait_until(lambda: ana.answer("sync", "list")[0]["sync_state"] == "up-to-date", 60, "the first scan")
     rows = dict(re.findall(r"^(\S.*?) {3,}(.*)$", ana.run("status").stdout, re.MULTILINE))
     assert rows.keys() - {"Network"} == {"User", "Daemon", "Trackers", "Redundancy", "Sync"}

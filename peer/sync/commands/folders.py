@@ -28,7 +28,7 @@ from peer.storage.unsafe_paths import reject_group_folder, reject_homes
 from peer.sync import errors
 from peer.sync.exec_hooks.hook_process import check_command
 from peer.sync.exec_hooks.hooks import Hooks
-from peer.sync.planning.situation import Confirm, RunHook
+from peer.sync.planning.situation import Confirm, Presence, RunHook
 from peer.sync.scan.scanner import Scanner
 from peer.sync.state import folder_settings, metadata, relocation, transitions
 from peer.sync.state.copies import LiveCopy, WorkingCopies
@@ -141,11 +141,16 @@ class Folders:
         if outer.name or outer.mode != "receive-only" or outer.group != inner.group:
             return False
         # It would publish the files of a deleted share, or of one whose name this disk may not tell apart.
-        has_other_share = any(
-            live.name != inner.name or live.copy.is_removed
+        occupants = [live for live in self._copies.at(inner.path) if live.own_folder is None]
+        occupants += [
+            live
             for live in self._copies.in_folder(outer)
-            if live.is_saved or live.copy.path == inner.path
-            if may_overlap(live.copy.path, inner.path)
+            if live.is_saved and may_overlap(live.copy.path, inner.path)
+        ]
+        has_other_share = any(
+            (live.copy.group, live.name, live.copy.is_removed) != (inner.group, inner.name, False)
+            for live in occupants
+            if not (live.copy.is_removed and live.local.disk.presence is Presence.DELETED)
         )
         return Path(inner.path).parent == Path(outer.path) and not has_other_share
 
@@ -262,7 +267,7 @@ class Folders:
             if is_obsolete and not (live.has_unfinished_download or live.copy.request or live.copy.pending):
                 async with copies.suspended(live):
                     await copies.forget(live)
-            elif live.is_saved and folder.name:
+            elif live.is_saved and live.copy.synced_as != copy.synced_as:
                 await copies.save(live)
 
     async def _apply_new_options(
@@ -314,7 +319,8 @@ class Folders:
         copies.folders_changed.set()
         for live in members:
             if folder.name and live.group_folder is not None:
-                live.apply(transitions.join_folder, "")
+                async with copies.suspended(live), live.lock:
+                    live.apply(transitions.join_folder, "")
                 if live.is_saved:
                     await copies.save_if_possible(live)
             if live.copy.request is not None:
@@ -360,7 +366,7 @@ class Folders:
             if folder not in copies.all_folders():
                 raise errors.cannot_move(folder, moved.path, "another command has changed the folder")
             for live in copies.within(folder.path):
-                if live.is_nested_in(folder) and await asyncio.to_thread(live.copy.exists):
+                if live.is_nested_in(folder):
                     raise errors.contains_synced_folder(folder, live.copy)
             await self.check(moved, moved_from=folder)
             if (folder.group, moved.path) in copies.folders or await copies.vacate(copies.within(moved.path)):

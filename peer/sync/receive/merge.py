@@ -16,7 +16,7 @@ from itertools import chain
 from pathlib import Path
 
 from peer.download.errors import bad_manifest
-from peer.home.records import FolderConfig, PathIssue, WorkingCopy
+from peer.home.records import FolderConfig, PathIssue, Selection, WorkingCopy
 from peer.manifest import Manifest, ManifestError
 from peer.paths import (
     conflict_label,
@@ -62,6 +62,7 @@ from peer.sync.receive import guards
 from peer.sync.receive.consent import check_permission
 from peer.sync.receive.job import UpdateJob, Work, unchanged_files
 from peer.sync.scan.comparison import PathsWhere
+from peer.sync.state import folder_settings
 from peer.sync.state.copies import WorkingCopies
 from trimaran.errors import NoSpaceError, NotFoundError
 from trimaran.formatting import format_count
@@ -218,9 +219,15 @@ class Merger:
         # Another working copy may publish what moves into it, and the deletion of what moves out.
         others = (other.path for other in list(self._copies.records.values()) if other.id != copy.id)
         nested = [path for path in others if path.startswith(f"{copy.path}/")]
+        # An entry of a group folder may have the `include` patterns of a two-way folder that was removed.
+        included = Selector(
+            Selection(folder_settings.for_copy(self._store.database, copy, job.folder).include)
+        )
 
         def is_protected(path: str) -> bool:
-            if any(may_overlap(str(copy.folder / path), other) for other in nested):
+            if not included.selects(path) or any(
+                may_overlap(str(copy.folder / path), other) for other in nested
+            ):
                 return True
             is_unsafe = first_unsafe_path("", [path_in_share(path)]) is not None or is_rule_file(path)
             return is_unsafe or bool(covering_path(path, blocked)) or private_paths.is_private_file(path)

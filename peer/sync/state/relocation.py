@@ -44,7 +44,11 @@ def check_marker(index: Index, live: LiveCopy) -> bool:
     if is_restored := _is_outdated(live, marker):
         live.recover()
         live.commit(dict.fromkeys(_differing_paths(index, live.copy)), transitions.note_restore)
-    if is_restored or live.local.unreported or (live.is_saved and not marker.exists()):
+    if (
+        is_restored
+        or live.local.unreported
+        or (live.is_saved and not (live.copy.generation and marker.exists()))
+    ):
         with suppress(OSError):  # A full disk must not stop the scan.
             _write_next_generation(live, marker)
             live.commit(None, transitions.keep)
@@ -99,8 +103,8 @@ def is_same_folder(index: Index, copies: Iterable[WorkingCopy], folder: FolderCo
 
 def is_exact_copy(original: Path, copy: Path) -> bool:
     """Whether two trees have the same names and file contents, apart from internal files. Raises `OSError`."""
-    if original.is_symlink():
-        return copy.is_symlink() and original.readlink() == copy.readlink()
+    if original.is_symlink() or copy.is_symlink():
+        return original.is_symlink() and copy.is_symlink() and original.readlink() == copy.readlink()
     if not (original.is_dir() and copy.is_dir()):
         return original.exists() and copy.exists() and filecmp.cmp(original, copy, shallow=False)
     names = {entry.name for entry in (*original.iterdir(), *copy.iterdir())}

@@ -9,7 +9,14 @@ import { formatList, pluralize } from "/format.js";
 import { runJob, runSingleJob } from "/jobs.js";
 
 /** This must agree with `is_rule_file` in the daemon. */
-const RULE_FILE = /(^|\/)(\.trimaranignore|\.gitignore|pyvenv\.cfg|CACHEDIR\.TAG)$/i;
+const RULE_FILES = ["pyvenv.cfg", "CACHEDIR.TAG", ".gitignore", ".trimaranignore"];
+
+/** Rule files come first, from the top down, because a file that precedes its rule would be published. */
+function uploadRank(name) {
+  const parts = name.split("/");
+  const index = RULE_FILES.indexOf(parts.at(-1));
+  return index < 0 ? Number.MAX_SAFE_INTEGER : parts.length * RULE_FILES.length + index;
+}
 
 /** Ask whether to publish new versions of existing shares. `warning` is optional. */
 const askToReplace = (group, names, warning) =>
@@ -103,14 +110,23 @@ export async function uploadAndShare(target, picked) {
  * Each item is {name, file}: a path below `folder`, and a browser `File`, which an empty directory lacks.
  */
 export async function uploadInto(group, folder, items) {
-  const upload = ({ name, file }, onProgress) => {
+  const unprotected = []; // The directories whose rule file was not uploaded.
+  const ordered = items.toSorted((a, b) => uploadRank(a.name) - uploadRank(b.name));
+  const isDone = await runJob("Uploading", ordered, async ({ name, file }, onProgress) => {
+    if (unprotected.some((directory) => name.startsWith(directory))) {
+      throw new ApiError({ message: "It was skipped, because the ignore rules of its folder are missing." });
+    }
     const path = [...folder, ...name.split("/")];
-    return file ? uploadFile(group, path.slice(0, -1), file, onProgress) : createFolder(group, path);
-  };
-  // A file that arrives before the rule that ignores it would be published.
-  const rules = items.filter(({ name }) => RULE_FILE.test(name));
-  const others = items.filter(({ name }) => !RULE_FILE.test(name));
-  if ((await runJob("Uploading", rules, upload)) && (await runJob("Uploading", others, upload))) {
+    try {
+      await (file ? uploadFile(group, path.slice(0, -1), file, onProgress) : createFolder(group, path));
+    } catch (error) {
+      if (RULE_FILES.includes(path.at(-1))) {
+        unprotected.push(name.replace(/[^/]*$/, ""));
+      }
+      throw error;
+    }
+  });
+  if (isDone) {
     showToast(
       `${pluralize(items.length, "file")} uploaded to ${folder.at(-1)}. Any replaced files are in the trash.`,
     );
