@@ -168,10 +168,10 @@ class LiveCopy:
         return self.own_folder or self.group_folder
 
     def is_nested_in(self, folder: FolderConfig) -> bool:
-        """Whether this is an entry of a group folder that a two-way folder has taken over."""
+        """Whether this is an entry of a group folder that its own synced folder now updates."""
         own = self.own_folder
         is_entry = not folder.name and str(self.copy.folder) == folder.path
-        return is_entry and own is not None and own.mode == "two-way"
+        return is_entry and own is not None and own.receives and own.group == folder.group
 
     @property
     def has_unfinished_download(self) -> bool:
