@@ -8,6 +8,8 @@ from typing import Final
 from peer.home.records import Tally
 
 MASS_DELETION_FILES_MIN: Final = 10  # Losing fewer files is ordinary work, whatever their size.
+# Files that have arrived within the window count only if this many are lost at once.
+NEW_FILES_MIN: Final = 100
 WINDOW_MINUTES: Final = 60
 
 
@@ -26,7 +28,8 @@ def is_mass_loss(earlier: Tally, new: Tally, files_left: int) -> bool:
     lost_at_once = new.deleted + max(0, new.emptied)
     lost_in_window = total.deleted + max(0, total.emptied) - max(0, total.received)
     intact = max(0, files_left - max(0, total.emptied, new.emptied))
-    return is_mass_deletion(intact + max(lost_at_once, lost_in_window), intact)
+    lost = max(lost_in_window, lost_at_once if lost_at_once >= NEW_FILES_MIN else 0)
+    return is_mass_deletion(intact + lost, intact)
 
 
 def is_mass_revert(total: Tally) -> bool:

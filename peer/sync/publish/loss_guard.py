@@ -137,5 +137,5 @@ def _deleted_and_emptied(old: Mapping[str, Row], new: RowChanges) -> tuple[dict[
     return losses, Tally(
         minute=int(time.time() // 60),
         deleted=len(before) - len(after),
-        emptied=len(is_empty) - len(was_empty),
+        emptied=len(is_empty) - len(was_empty - moved),
     )
