@@ -102,7 +102,8 @@ async def restore(
     name, number = split_version(typed_name)
     if previous and number is not None:
         raise usage_error("Specify either NAME@N or --previous. Nothing was restored.")
-    if path and number is None and not (previous or orphaned or file_id is not None):
+    is_plain = number is None and not (previous or orphaned or file_id is not None)
+    if is_plain and (path or await _is_only_a_listed_folder(host, group, name)):
         return await _undelete(host, group, name, path, message)
     if number is None and path:
         number = await _earlier_state(host, f"{group}/{name}", path)
@@ -272,6 +273,16 @@ async def _restore_path(
     return await _publish_restore(host, [*history, head], manifest, entries, message)
 
 
+async def _is_only_a_listed_folder(host: Host, group: str, name: str) -> bool:
+    """Whether a name is that of a shared folder, and of no deleted share that the user could mean instead."""
+    if any(share.name == name for share in await list_deleted(host, group)):
+        return False
+    try:
+        return (await host.read(t.ShowFile(group, name))).file.kind == "folder"
+    except NotFoundError:
+        return False
+
+
 async def _undelete(host: Host, group: str, name: str, path: str, message: str) -> r.RestoredFile:
     """Bring back a deleted file, or every file that was deleted from a directory, each in its last state."""
     check_message(message)
@@ -280,7 +291,7 @@ async def _undelete(host: Host, group: str, name: str, path: str, message: str) 
     head = await engine.downloads.fetch_manifest(history[-1], engine.timings.give_up_seconds)
     states, warnings = await last_states(engine, history, head, path)
     if not states:
-        if head.find(path) or not head.has_path(path):
+        if path and (head.find(path) or not head.has_path(path)):
             raise _version_required(f"{group}/{name}", path)
         return convert_struct(history[-1], r.RestoredFile, is_unchanged=True, warnings=warnings)
     sources = [version for version in history if version.version in states]

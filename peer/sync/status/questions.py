@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import time
 from collections.abc import Iterator
 from typing import Final
 
-from peer.home.records import FolderConfig
+from peer.home.records import FolderConfig, Tally
+from peer.sync.planning.losses import recent_tallies
 from peer.sync.state.copies import HeldPaths
 from trimaran.formatting import format_count
+from trimaran.hints import command_line
 from trimaran.reports import Answer, Question
 
 PATHS_MAX: Final = 100
@@ -46,8 +49,25 @@ def _questions(held: HeldPaths, folder: FolderConfig) -> Iterator[Question]:
             yield Question(
                 id=hashlib.sha256(repr(paths).encode()).hexdigest()[:16],
                 kind=kind,
-                message=message.format(format_count(len(paths), "item")),
+                message=message.format(format_count(len(paths), "item")) + _already_published(kind, held),
                 paths=paths[:PATHS_MAX],
                 count=len(paths),
                 answers={key: label for key, label in answers.items() if key != "restore" or folder.receives},
             )
+
+
+def _already_published(kind: str, held: HeldPaths) -> str:
+    """Describe the part of a slow accident that came before the question, which no answer undoes, or return ""."""
+    for live in held:
+        earlier, share = (
+            sum(recent_tallies(live.copy.tallies, int(time.time() // 60)), Tally()),
+            live.copy.label,
+        )
+        if kind == "mass-deletion" and earlier.deleted > 0:
+            files, undo = format_count(earlier.deleted, "more file"), command_line("restore", share)
+            return f" The group has already lost {files}. To undo that, use the trash, or run `{undo}`."
+        if kind == "old-files" and earlier.reverted > 0:
+            files, log = format_count(earlier.reverted, "more file"), command_line("log", share)
+            undo = command_line("restore", f"{share}/PATH", previous=True)
+            return f" {files} already went back for everyone. To undo that, see `{log}`, and run `{undo}`."
+    return ""

@@ -112,13 +112,15 @@ async def test_a_slow_mass_deletion_asks_and_can_be_undone(team: Team) -> None:
     await team.ben_deletes("clients/b")
     await team.ben.restart()
     shutil.rmtree(team.bens / "clients/c")
-    await team.ben.until_asked("mass-deletion", 7)
+    assert "already lost 12 more files" in (await team.ben.until_asked("mass-deletion", 7)).message
     write(team.bens, {"other/0": None})
     await team.ben.until_asked("mass-deletion", 8)
     assert len(read(team.anas)) == 12
     await team.ben.sync.answer(SHARE, "restore")
     await team.agree_on(documents("clients/c") | documents("other"))
     await team.ben_deletes("clients")  # The answer has started the hour anew.
+    await team.ben.restore(SHARE)
+    await team.agree_on(FILES)
 
 
 async def test_emptied_files_count_as_lost(team: Team) -> None:

@@ -211,7 +211,8 @@ def restore(
     With GROUP/NAME/PATH, it selects the previous content of that path. A deleted path needs no version. A restored
     subfolder keeps the files that were added to it since.
 
-    GROUP/NAME restores a deleted share with its history (after `rm`, only admins). Any device that still has it offers it again.
+    GROUP/NAME restores a deleted share with its history (admins only). Any device that still has it offers it again.
+    For a shared folder that exists, or a subfolder, it brings back every deleted file in its last state.
 
     Trackers that were restored from a snapshot have lost the later versions. Replicas keep those, and list them in
     `status`. On such a replica, `--orphaned` publishes them again.
