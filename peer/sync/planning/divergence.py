@@ -8,7 +8,8 @@ other side has seen the entry, and has replaced or deleted it. At a path where t
 - If both are new, the older one keeps the name, and the other becomes a conflict copy. Every device picks the same
   winner, or else two independent merges would cancel each other.
 - If neither is new, the path was deleted, or a revert has brought an entry back. A revert lists an earlier
-  manifest again, with its old stamps, so its entries stay unless the other version includes the revert.
+  manifest again, with its old stamps, so its entries stay unless the other version includes the revert. If both
+  sides have an entry and neither has reverted, two merges have picked different winners, which is a conflict.
 
 Stamps and lineages are claims of editors. False ones can only select among the entries of the two manifests.
 """

@@ -148,7 +148,7 @@ def carry_along(
     """Apply local moves to the entries that this device excludes or has not received.
 
     `tree` and `updates` come from `apply_changes`, and are changed in place. Return the paths that this adds to the
-    tree or changes in it. They are not on disk, so their rows must not advance.
+    tree or changes in it. Their content is not on disk, so their rows must not advance.
     """
     carried, vacated = set(), []
     # Directories come first, so each is at its destination before its entries follow.

@@ -38,7 +38,7 @@ class Capturer:
 
     async def capture_now(self, copy: WorkingCopy, rows: RowChanges, urgent: Container[str]) -> set[str]:
         """Capture the `urgent` and the smallest files before they are published. Return the paths that have a snapshot."""
-        # Without a share id, no withdrawal could find the snapshots. A first version is therefore never delayed.
+        # Without a share id, no withdrawal could find the snapshots.
         if not copy.share_id:
             return set()
         files = await asyncio.to_thread(_smallest, rows, FOREGROUND_BYTES_MAX, urgent)

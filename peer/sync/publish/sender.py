@@ -203,7 +203,7 @@ class VersionSender:
             for path, row in rows.items():
                 if row is not None and row.is_file and is_behind_link(copy, path):
                     rows[path] = replace(row, is_dereferenced=True)
-            # The carried paths are not on disk, so their rows would make them look deleted.
+            # The carried content is not on disk, so with its rows it would look deleted or overwritten.
             return rows | dict.fromkeys(pending.carried)
 
         updates = await asyncio.to_thread(rebased_rows)

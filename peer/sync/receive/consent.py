@@ -2,7 +2,7 @@
 
 A download from the web UI asks before it overwrites local changes or creates unsafe paths.
 The consent token is a hash of exactly what was shown to the user. It is checked for every plan, so it covers
-neither a later version nor a file that the user has changed since.
+neither a later version nor any other file that the user has changed since.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Decides which paths an update must leave alone.
 
-A guard returns a `PathIssue` for each such path, and the other paths are updated as usual. Only an unsafe
-root fails the whole update. All functions block.
+A guard returns a `PathIssue` for each such path, and the other paths are updated as usual. The whole update
+fails for an unsafe root, for too many issues, and in a mirror with a check. All functions block.
 
 A skipped path keeps its old row, so a local edit to it cannot be published (see `apply_changes`). The update then fails
 and is retried, unless the issue's code is one of the place stage's `_PERSISTENT_ISSUES`. In that case the working copy

@@ -39,7 +39,7 @@ class Work:
     """A plan, with everything that is needed to download and apply it."""
 
     plan: Plan  # The steps that have not been applied yet.
-    rows: dict[str, Row]  # The index rows from which the plan was made.
+    rows: dict[str, Row]  # The index rows from which the plan was made. Batches do not update them.
     needed: dict[int, bytes]  # The hashes of the files to stage, by their index in the manifest.
     trusted: set[bytes]  # Content that is in place already, and may be served.
     takes_all: bool  # Whether the selection leaves nothing out.

@@ -14,13 +14,15 @@ The merge base has four states, which `base` and `outstanding` encode:
     advance_base                any                  lagging or unchecked, at the new version
     finish_update               lagging, unchecked   complete, unless a path has failed or was left out
     finish_switch               unchecked            complete, at the checked version
-    finish_publish              any                  complete if all files were published, or else the same state
+    finish_publish              any                  complete if all files were published, or else as incomplete as before
     add_outstanding             complete, lagging    lagging
     recheck                     any with a base      unchecked
     note_restore                any with a base      unchecked, and waits for finish_adoption
     retry_skipped_paths         any with a base      unchecked if a path was skipped
     bind_to_share               any                  none, unless the new share has the same content
     unbind                      any                  none
+
+The transitions that rename or move a working copy, or that rewind its rows, include `recheck`.
 
 Three operations can be under way, and each has its own field:
 
