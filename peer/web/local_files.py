@@ -16,7 +16,6 @@ from peer.errors import require_valid_name
 from peer.rpc.host import Host
 from peer.rpc.shares import conflicts, files, spooling, versions, working_copies
 from peer.storage.trash import TRASH
-from peer.sync.state.folder_settings import has_content
 from peer.web import browsing, file_manager
 from peer.web.write_locations import check_directory, check_share_path
 from trimaran.errors import ConflictError, NotFoundError
@@ -61,7 +60,7 @@ class LocalFiles:
         parent = await asyncio.to_thread(spooling.group_folder, self._host.options.home_folder, group)
         path = await check_directory(parent / name)
         (await self._host.engine()).sync.copies.reject_checked_mirror(str(path))
-        if await asyncio.to_thread(has_content, str(path)):
+        if await asyncio.to_thread(lambda: path.is_file() or any(path.glob("*"))):
             message = f"{path} exists already. Nothing was changed."
             raise ConflictError(message, code="target-exists", hint="Choose another name.")
         await asyncio.to_thread(path.mkdir, exist_ok=True)

@@ -17,7 +17,15 @@ import { People } from "/people.js";
 import { Redundancy } from "/replicas.js";
 import { isAccessKey } from "/roles.js";
 import { folderRoute, routeTo, setSearch, shareRef } from "/routes.js";
-import { DropZone, FilePicker, NewFolderDialog, sharePath, uploadAndShare, uploadEntriesInto, uploadInto } from "/sharing.js";
+import {
+  DropZone,
+  FilePicker,
+  NewFolderDialog,
+  sharePath,
+  uploadAndShare,
+  uploadEntriesInto,
+  uploadInto,
+} from "/sharing.js";
 import { itemOfShare } from "/sources.js";
 import { SyncDialog } from "/selective_sync.js";
 import { SyncState } from "/sync.js";

@@ -132,8 +132,12 @@ export function SyncDialog({ group, name, files, rows, synced, defaultFolder, on
       existingPath=${rows.get(chosen)?.path} onClose=${onClose}/>`;
   }
   const isSynced = (share) => synced.some((folder) => folder.name === share);
-  const folders = files.filter((file) => file.kind === "folder" && !isSynced(file.name)).slice(0, ENTRIES_SHOWN);
-  const folderButton = (file) => html`<li key=${file.name}><button class="name" onClick=${() => setChosen(file.name)}>
+  const folders = files
+    .filter((file) => file.kind === "folder" && !isSynced(file.name))
+    .slice(0, ENTRIES_SHOWN);
+  const folderButton = (
+    file,
+  ) => html`<li key=${file.name}><button class="name" onClick=${() => setChosen(file.name)}>
     <${Icon} name=${iconOf(file)}/><${SafeName}>${file.name}<//></button></li>`;
   return html`<${Dialog} title=${`Sync with ${group.name}`} onClose=${onClose}>
     <h3>${canWrite(group) ? "Work together in a folder" : "Keep one folder up to date"}</h3>

@@ -81,7 +81,9 @@ function stateOf(folder) {
 export function SyncState({ folders }) {
   const state = Object.keys(STATES).find((candidate) => folders.map(stateOf).includes(candidate));
   const { tone, icon, text } = STATES[state];
-  const count = folders.flatMap((folder) => (folder.mode === "receive-only" ? [] : folder.unpublished)).length;
+  const count = folders.flatMap((folder) =>
+    folder.mode === "receive-only" ? [] : folder.unpublished,
+  ).length;
   const waits = ["offline", "paused"].includes(state) && count > 0;
   // A report lists at most 100 paths.
   const changes = count < 100 ? pluralize(count, "change waits", "changes wait") : "many changes wait";
