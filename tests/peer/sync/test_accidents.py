@@ -50,6 +50,7 @@ async def team(devices: Devices, tmp_path: Path) -> Team:
     team = Team(await devices.add("ana"), await devices.add("ben"), tmp_path / "anas", tmp_path / "bens")
     await team.ana.sync.add(SHARE, write(team.anas, FILES))
     await team.ben.sync.add(SHARE, team.bens)
+    await until(team.bens.is_dir)
     await team.agree_on(FILES)
     return team
 
