@@ -396,7 +396,8 @@ class ReplicaDownloads:
         for other in self._downloads.unfinished():
             if other.account != "sync" or other.group != self._inventory.group:
                 continue
-            if not other.wanted_hashes or other.activity.is_stalled:
+            # A download that has had no turn may be stalled because of this very job.
+            if not other.wanted_hashes or (other.activity.is_stalled and not other.awaits_first_turn):
                 continue
             if other.version.manifest_id == job.version.manifest_id:
                 return set(sizes)  # Only one download at a time can fetch from a swarm.
