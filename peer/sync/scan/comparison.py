@@ -277,7 +277,7 @@ class Comparison:
         with Tree(copy.folder) as tree:
             for path, row in rows.items():
                 is_selected = path == copy.top or selector.selects(path, is_folder=row.is_folder)
-                is_changed = is_selected and not _matches_row(tree, path, row, checks_mode=is_mirror)
+                is_changed = is_selected and not _matches_row(tree, path, row, copy.storage_root)
                 if is_changed and not covering_path(path, copy.hook_output):
                     found.changes[path] = None
             added = untracked(tree, Path(copy.path), rows, selector, self.only) if rows else []
@@ -356,7 +356,7 @@ def _differences(scanned: Scan, rows: Mapping[str, Row]) -> dict[str, Change]:
     return changes
 
 
-def _matches_row(tree: Tree, path: str, row: Row, *, checks_mode: bool) -> bool:
+def _matches_row(tree: Tree, path: str, row: Row, storage_root: Path) -> bool:
     """Return whether a path is as its row describes. For a file, `row.status` must already be up to date."""
     try:
         status = tree.at(path).status()
@@ -367,6 +367,8 @@ def _matches_row(tree: Tree, path: str, row: Row, *, checks_mode: bool) -> bool:
     if not row.is_file:
         return stat.S_ISLNK(status.st_mode) and status.st_mtime_ns == row.signature.mtime_ns
     has_mode = (
-        not checks_mode or row is _UNCHANGED_ROW or bool(status.st_mode & stat.S_IXUSR) == row.executable
+        row is _UNCHANGED_ROW
+        or bool(status.st_mode & stat.S_IXUSR) == row.executable
+        or not stores_executable_bit(storage_root)
     )
     return has_mode and stat.S_ISREG(status.st_mode) and row.status is FileStatus.UNCHANGED

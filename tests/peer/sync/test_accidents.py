@@ -12,7 +12,7 @@ import pytest
 from peer.home.records import Tally
 from peer.sync.planning.losses import is_mass_loss, recent_tallies
 from testkit.files import arrives, read, write
-from testkit.peers.devices import Device, Devices
+from testkit.peers.devices import Device, Devices, fast
 from testkit.waiting import until
 from trimaran.reports import Answer, SyncMode, SyncState
 
@@ -211,3 +211,12 @@ async def test_no_local_file_follows_a_move_into_another_share(team: Team) -> No
     (team.anas / "other").rename(team.anas / "out")
     await until((team.bens / "out/0").exists)
     assert (team.bens / "other/diary").exists()
+
+
+async def test_a_receive_only_folder_reports_a_changed_executable_bit(team: Team) -> None:
+    await team.ben.restart(timings=fast(rescan_seconds=0.2))
+    await team.ben.sync.add(SHARE, mode="receive-only")
+    (team.bens / "other/1").chmod(0o755)
+    await team.ben.until_sync(lambda report: report.reason_code == "local-changes")
+    (team.bens / "other/1").chmod(0o644)
+    await team.agree_on(FILES)
