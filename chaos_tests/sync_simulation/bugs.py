@@ -82,7 +82,7 @@ BUGS: Final = {
     "hangs-go-unnoticed": Bug("_is_idle", lambda *_: True, "false health", 8),
     "mirror-rolls-back": Bug("is_rollback", lambda *_: False, "bad deployment", 123),
     "rollback-is-not-detected": Bug("_is_position_lost", lambda *_: False, "no liveness", 33),
-    "backup-is-an-edit": Bug("check_marker", lambda *_: False, "lost edit"),
-    "unignoring-deletes": Bug("note_scan", lambda _, copy, *__: copy, "lost edit"),
+    "backup-is-an-edit": Bug("check_marker", lambda *_: False, "lost edit", 16),
+    "unignoring-deletes": Bug("note_scan", lambda _, copy, *__: copy, "lost edit", 7),
     "stamps-are-reused": Bug("next_lineage", _ignore_the_timeline, "lost edit", 13),
 }
