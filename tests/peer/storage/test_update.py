@@ -520,12 +520,15 @@ def test_a_file_that_is_edited_before_its_interrupted_move_does_not_delete_the_t
             break
 
 
-def test_a_moved_file_stays_deleted_after_a_crash_if_a_directory_has_its_old_name(tmp_path: Path) -> None:
+@pytest.mark.parametrize("create", [Path.mkdir, Path.touch])
+def test_a_moved_file_stays_deleted_after_a_crash_if_its_old_name_is_reused(
+    tmp_path: Path, create: Callable[[Path], None]
+) -> None:
     for number, ben in receivers(tmp_path, {"draft": b"text"}, {}):
         is_killed = is_killed_in_update(ben, {"final": b"text"}, Policy.MERGE, number)
         if "final" in ben.content():
             (ben.target / "final").unlink()
-            (ben.target / "draft").mkdir()
+            create(ben.target / "draft")
             ben.get({"final": b"text"})
             assert "final" not in ben.content(), number
         if not is_killed:
