@@ -95,6 +95,9 @@ class Episodes:
     async def _send_only(self, device: Device, colleague: Device) -> None:
         if device.excludes or not all(map(device.syncs, self._observer.read(device))):
             return  # `sync add` would reject the folder.
+        # `sync add` deliberately downloads a folder anew if none of its files is left. No user touches this one.
+        await self._set_rules(colleague, "", device)
+        await self._converge()
         self._trace.event(device.name, "becomes send-only")
         device.mode = "send-only"
         await device.add_folder()
