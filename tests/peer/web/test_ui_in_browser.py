@@ -724,7 +724,9 @@ async def test_a_rollback_of_the_tracker_is_announced(devices: Devices, browser:
     ana = await devices.add("ana")
     snapshot = devices.trackers.snapshot()
     await ana.call(lambda client: client.groups.create("hulls"))
+    await ana.stop()  # Unlike a real restart, the rollback below would let a running request finish.
     devices.trackers.roll_back(snapshot, home_of="ana")
+    await ana.start()
     page = await browser.open(await ana.ui())
     await (
         page.get_by_role("alert")

@@ -144,8 +144,17 @@ async def test_simultaneous_dialling_delivers_each_message_once(world: World) ->
     one, two = await world.node("n1"), await world.node("n2")
     one.transport.dial(two.info)
     two.transport.dial(one.info)
-    await until(lambda: one.transport.connected("n2") and two.transport.connected("n1"))
-    await until(lambda: not one.transport.acceptor.pending and not two.transport.acceptor.pending)
+
+    def has_settled() -> bool:
+        # Greetings that cross can make a node close a connection, which loses what the other still sends on it.
+        ones, twos = set(one.transport.hello(two.info).held), set(two.transport.hello(one.info).held)
+        return (
+            bool(ones)
+            and ones == twos
+            and not (one.transport.acceptor.pending or two.transport.acceptor.pending)
+        )
+
+    await until(has_settled)
     await check_alive(one, two)
     one.messages.clear()
     two.messages.clear()
