@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -163,6 +164,10 @@ class Watcher:
         debounce_ms = max(1, int(self._timings.debounce_seconds * 1000))
         # No other task runs between here and the setup of the watches.
         watched_since.update({folder: time.monotonic() for folder, root in roots.items() if root.is_reliable})
+        # `awatch` silently skips a directory that has just disappeared, and it may return with the same inode.
+        if not all(map(os.path.exists, directories)):
+            self._roots = None
+            self._copies.folders_changed.set()
         has_started.set()
         for folder in roots:  # Earlier changes have caused no event.
             self._scan_in_background(self._catch_up_soon, folder)

@@ -17,6 +17,7 @@ from cluster.client.errors import ApiProblem, UnknownOutcome
 from peer.chunks import blake3_digest
 from peer.manifest import FileEntry, Manifest
 from peer.storage.store import Store
+from peer.sync.scan import watcher
 from testkit.files import arrives, names, read, write
 from testkit.peers.devices import Device, Devices, fails, fast
 from testkit.peers.fake_seeder import fake_seeder
@@ -407,6 +408,23 @@ async def test_a_new_directory_at_the_path_of_a_deleted_one_does_not_replace_the
     write(pair.bens, dict.fromkeys("wxyz", "unrelated content"))
     await arrives(pair.anas / "z", "unrelated content")
     assert {"brief.txt", "budget.csv", "photos/a.jpg"} < (await pair.converge()).keys()
+
+
+async def test_a_folder_that_is_missing_while_its_watch_is_set_up_is_still_watched(
+    pair: Pair, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    away, follow_events = pair.bens.with_name("away"), watcher.Watcher._follow_events
+
+    async def move_first(*arguments: Any, **options: Any) -> None:
+        monkeypatch.setattr(watcher.Watcher, "_follow_events", follow_events)
+        pair.bens.rename(away)
+        await follow_events(*arguments, **options)
+
+    monkeypatch.setattr(watcher.Watcher, "_follow_events", move_first)
+    await pair.ben.sync.add("boats/campaign", pair.bens, busy_timeout_seconds=100)
+    await pair.ben.until_sync(lambda report: report.reason_code == "deleted-locally")
+    write(away.rename(pair.bens), later="later")
+    await arrives(pair.anas / "later", "later")
 
 
 async def test_a_folder_that_is_deleted_and_created_again_is_still_watched(pair: Pair) -> None:
