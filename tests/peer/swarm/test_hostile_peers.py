@@ -77,6 +77,7 @@ def misbehave(device: Device, start: Start, monkeypatch: pytest.MonkeyPatch) -> 
 
 @pytest.mark.parametrize("behaviour", [None, disconnects, sends_nothing, sends_too_much])
 @pytest.mark.ci_cases("sends_too_much")
+@pytest.mark.usefixtures("large_shares")
 async def test_a_download_completes_from_an_honest_seeder_beside_a_hostile_one(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, behaviour: Start | None
 ) -> None:
