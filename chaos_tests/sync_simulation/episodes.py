@@ -57,8 +57,13 @@ class Episodes:
         await self._converge()
         self._trace.event(device.name, "restores the folder from a backup")
         device.kill()
-        shutil.rmtree(device.folder)
-        backup.rename(device.folder)
+        # The folder keeps its inode, which a checkpoint cannot restore, and which the next seed's watcher compares.
+        discarded = device.folder.with_name("discarded")
+        discarded.mkdir()
+        for source, target in ((device.folder, discarded), (backup, device.folder)):
+            for entry in sorted(source.iterdir()):
+                entry.rename(target / entry.name)
+        shutil.rmtree(discarded)
         await device.start()
         self._disturb(device)
         await self._edit(colleague)
