@@ -18,7 +18,7 @@ from trimaran.settings import HomeOptions
 from trimaran.structs import FrozenStruct
 from trimaran.values import parse_urls
 
-ANY_ADDRESS: Final = "0.0.0.0:0"  # All IPv4 interfaces, and a port that the kernel chooses.
+ANY_ADDRESS: Final = "[::]:0"  # All IPv4 and IPv6 addresses, and a port that the kernel chooses.
 
 # Piece compression. "auto" compresses while the network is the bottleneck.
 Compress: TypeAlias = Literal["auto", "always", "never"]
@@ -43,8 +43,6 @@ class Timings(FrozenStruct):
     rescan_pause_factor: float = 150.0  # Those scans also pause this many times as long as they ran.
     absorb_seconds: float = 3600.0  # Small and deleted files stay whole in the trash at least this long.
     peer_retry_seconds: float = 1.0  # Before the known peers are asked for a manifest again.
-    reachability_check_seconds: float = 2.0  # Between checks of whether this device's addresses have changed.
-    reachability_retry_seconds: float = 60.0  # After a tracker could not connect to this device.
     certify_seconds: float = 60.0  # Between requests for a new certificate.
     flush_seconds: float = 2.0  # Between fsyncs of an unfinished download.
     stall_seconds: float = 2.0  # A download without progress and without a source then frees its slot.

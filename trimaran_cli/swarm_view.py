@@ -61,11 +61,13 @@ def _progress_by_rarity(swarm: SwarmSnapshot) -> Text:
 def _peer_table(swarm: SwarmSnapshot) -> Table:
     table = Table(box=None, pad_edge=False, header_style="bold", show_header=bool(swarm.peers))
     table.add_column("PEER", no_wrap=True, max_width=24)
+    table.add_column("PATH", no_wrap=True, min_width=8)
     for head, width in (("HAS", 4), ("RATE", 12), ("PIECES SENT", 0), ("IN FLIGHT", 0)):
         table.add_column(head, justify="right", no_wrap=True, min_width=width)
     for peer in swarm.peers:
         table.add_row(
             Text(printable(peer_label(peer))),
+            peer.path or "-",
             f"{100 * peer.available_pieces // max(1, swarm.pieces)}%" if peer.is_connected else "-",
             format_rate(peer.rate_bytes_per_second) if peer.is_connected else "disconnected",
             str(peer.pieces),

@@ -42,7 +42,6 @@ TIMINGS: Final = Timings(
     absorb_seconds=5.0,
     rescan_seconds=20.0,
     rescan_pause_factor=1.0,
-    reachability_check_seconds=30.0,
 )
 
 

@@ -12,10 +12,10 @@ from collections.abc import Callable, Collection
 from types import SimpleNamespace
 from typing import Any, Final
 
-import aiohappyeyeballs
-
+from cluster.api.network import dialing
 from peer.sharing.listener import LimitedServer
 from peer.tracker import network_monitor
+from peer.tracker.relay_client import RelayClient
 
 from . import tls
 from .loop import LOOP, Process, current_process, patch
@@ -140,7 +140,7 @@ class Network:
         ssl: object = None,
         **_: object,
     ) -> tuple[Endpoint, Any]:
-        """Implement `loop.create_connection`. aiohttp passes the address as `sock`. Raises OSError."""
+        """Implement `loop.create_connection`. A simulated socket is just its remote address. Raises OSError."""
         client, address = current_process.get(), host or sock
         assert client is not None
         await asyncio.sleep(random.random() * _LATENCY_SECONDS)
@@ -197,8 +197,8 @@ NETWORK: Final = Network()
 def install() -> None:
     """Route the connections of asyncio, aiohttp and the piece server through `NETWORK`."""
 
-    async def choose_address(addr_infos: Any, **_: object) -> Any:
-        return addr_infos[0][4][0]
+    async def open_socket(ip: str, port: int) -> str:
+        return ip
 
     async def listen(server: LimitedServer, host: str, port: int) -> tuple[str, int]:
         NETWORK.listen(server)
@@ -213,5 +213,6 @@ def install() -> None:
         network_monitor, source_address_for=lambda *_: ""
     )  # The real device's routes must not affect a run.
     patch(LOOP, create_connection=NETWORK.connect)
-    patch(aiohappyeyeballs, start_connection=choose_address)
+    patch(dialing, connect_to_ip=open_socket)
+    patch(RelayClient, relay_urls=lambda _: [])  # The simulated tracker has no relay.
     patch(LimitedServer, listen=listen)

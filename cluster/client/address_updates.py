@@ -19,7 +19,7 @@ import msgspec
 
 from cluster.api.decoding import DECODE_ERRORS
 from cluster.api.network.addresses import host_and_port
-from cluster.api.network.resolver import peer_session
+from cluster.api.network.peer_session import peer_session
 from cluster.api.types import Status, StatusResponse
 from cluster.client.http_exchange import Exchange, Succeeded, encode_request, exact_timeout
 from cluster.client.latest_position import LatestPosition

@@ -225,7 +225,7 @@ def classify_failure(error: Exception) -> Failed:
         system_message = (
             os.strerror(error_number) if isinstance(error_number, int) and error_number > 0 else ""
         )
-        reason = system_message or getattr(error, "strerror", None) or str(error)
+        reason = system_message or getattr(error, "strerror", None) or str(getattr(error, "os_error", error))
         return Failed(f"no connection ({reason})", is_indefinite=False)
     if isinstance(error, TimeoutError):
         return Failed("request timed out", is_indefinite=True)

@@ -16,7 +16,8 @@ from urllib.parse import urlsplit
 import aiohttp
 
 from cluster.api.logins import Login
-from cluster.api.network.lifo_connector import LifoConnector
+from cluster.api.network.lifo_connector import LifoConnector, url_dialer
+from cluster.api.network.resolver import CachingResolver
 from cluster.api.tasks import cancel_and_wait
 from cluster.api.types import Status, StatusResponse, WatchMessage
 from cluster.client.candidates import Candidates
@@ -92,7 +93,7 @@ class TrackerPool:
         self.candidates = Candidates(urls, jitter)
         self._set_discovered(discovered)
         self.trusted_ca = TrustedCa(ca, client_certificate)
-        self.connector = LifoConnector(limit=0, keepalive_timeout=30.0)
+        self.connector = LifoConnector(url_dialer(CachingResolver()), keepalive_timeout=30.0)
         self._http = aiohttp.ClientSession(
             connector=self.connector,
             cookie_jar=aiohttp.DummyCookieJar(),
@@ -113,6 +114,9 @@ class TrackerPool:
         self._next_discovery_at = float("inf")
         await cancel_and_wait(self._discovery_task)
         await self._http.close()
+
+    def ranked_urls(self) -> list[str]:
+        return self.candidates.ranked(self._clock())
 
     async def call(self, request: Request, deadline_seconds: float) -> object:
         """Return the response of any tracker, or raise `TrackerError` by the deadline.

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING
 import msgspec
 from cryptography.x509 import Certificate
 
-from cluster.api import certificates
+from cluster.api import certificates, signatures
 from cluster.api import types as t
 from cluster.api.certificate_authority import PeerAuthority
 from cluster.api.certificates import CertificateError, SSLInfo
@@ -66,8 +66,8 @@ class NodeAuthority:
         self._cluster_id = cluster_id
         self.consensus = consensus
         # The keys that sign tokens rotate weekly, so a backup may lack them. The TLS key survives renewals.
-        tls_key = certificates.key_pem(certificates.load_key(folder.key))
-        self.position_key = hmac.digest(tls_key, b"trimaran position", "sha256")
+        self._tls_key = certificates.load_key(folder.key)
+        self.position_key = hmac.digest(certificates.key_pem(self._tls_key), b"trimaran position", "sha256")
         self.reload()
 
     def reload(self) -> None:
@@ -75,6 +75,9 @@ class NodeAuthority:
         self._peer_client_context: ssl.SSLContext | None = None
         self.ca_pem = self._folder.ca.read_text()
         self._authorities = self._read_authorities()
+
+    def sign(self, purpose: signatures.Purpose, statement: str) -> str:
+        return signatures.sign(self._tls_key, purpose, statement)
 
     def new_cas(self) -> list[str]:
         """Return the key fingerprint of each CA that a rotation has created, newest first.

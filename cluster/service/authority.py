@@ -6,12 +6,12 @@ certificates on disk, provides the implementations.
 
 from __future__ import annotations
 
-import ssl
 from dataclasses import dataclass
 from typing import Protocol
 
 from cluster.api import types as t
 from cluster.api.certificates import SSLInfo
+from cluster.api.signatures import Purpose
 
 
 class AuthorityError(Exception):
@@ -48,6 +48,9 @@ class Authority(Protocol):
     # The secret with which this node signs its positions. It lasts as long as the node's TLS key.
     position_key: bytes
 
+    def sign(self, purpose: Purpose, statement: str) -> str:
+        """Sign a statement with this node's TLS key."""
+
     def new_cas(self) -> list[str]:
         """Return the hex SHA-256 key fingerprint of each CA from the rotations that this node took part in."""
 
@@ -66,9 +69,6 @@ class Authority(Protocol):
 
         Returns the certificate in PEM format, the hex SHA-256 of its key, and its expiry in Unix epoch ms.
         """
-
-    def peer_client_context(self) -> ssl.SSLContext:
-        """Return the TLS context for connections from this node to peers. Blocks on file I/O."""
 
     async def certify_peer(self, peer_id: str, csr_pem: str) -> str:
         """Issue a peer certificate, after checking that `peer_id` matches the key. Raises `AuthorityError`.

@@ -1,7 +1,7 @@
 """Local peer discovery for send links by multicast DNS and DNS-SD (RFC 6762, RFC 6763), enabled by `--lan`.
 
 A peer's service name starts with the link's daily rendezvous key. The network learns that key, the peer's address,
-and that it runs Trimaran. This module needs the optional `lan` extra.
+and that it runs Trimaran.
 """
 
 from __future__ import annotations

@@ -15,7 +15,8 @@ from typing import Any, Final, TypeAlias
 
 from cluster.api.certificates import remote_peer_id
 from cluster.api.network.addresses import host_and_port
-from cluster.api.network.resolver import connect_to_host
+from cluster.api.network.dialing import open_socket
+from cluster.api.network.resolver import resolve_untrusted
 from cluster.api.tasks import cancel_and_wait, wait_for_event
 from cluster.api.types import SwarmPeer
 from peer.send_links.keys import SendLinkKeys
@@ -102,9 +103,9 @@ class PeerSearch:
         try:
             host, port = host_and_port(address)
             async with asyncio.timeout(CONNECT_SECONDS_MAX):
-                _, writer = await connect_to_host(
-                    host,
-                    lambda ip: asyncio.open_connection(ip, port, ssl=self.context(), server_hostname=host),
+                opened = await open_socket(host, port, resolve_untrusted)
+                _, writer = await asyncio.open_connection(
+                    sock=opened, ssl=self.context(), server_hostname=host
                 )
             peer_id = remote_peer_id(writer.get_extra_info("ssl_object"))
             writer.close()

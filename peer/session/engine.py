@@ -58,15 +58,18 @@ from peer.swarm.authorization import Authorizer
 from peer.swarm.client import PeerClient
 from peer.swarm.cluster_clock import ClusterClock
 from peer.swarm.connections import SwarmConnections
+from peer.swarm.dialer import Dialer
+from peer.swarm.rendezvous import Circuit
 from peer.swarm.response_budget import ResponseBudget
 from peer.swarm.swarm import Swarm, Swarms
 from peer.sync.engine import SyncEngine
 from peer.tracker.agent import TrackerAgent
 from peer.tracker.local_addresses import LocalAddresses
+from peer.tracker.reachability import describe_reachability
 from trimaran.errors import UnavailableError
 from trimaran.hints import command_line
 from trimaran.home import chosen_address
-from trimaran.reports import Limits
+from trimaran.reports import ConnectedPeer, Limits, NetworkPath
 
 
 @dataclass(eq=False)
@@ -100,7 +103,12 @@ class Engine:
         self.piece_threads = JobPool(threads, thread_name_prefix="pieces")
         self.file_threads = FileThreads(threads)
         self.scan_threads = FileThreads(threads)
-        self.peer_client = PeerClient(tls=identity.client_context)
+        self.dialer = Dialer(
+            identity.client_context,
+            lambda: self.agent.relay.relay_urls(),
+            lambda: self.agent.announcer.addresses,
+        )
+        self.peer_client = PeerClient(self.dialer)
         self.connections = SwarmConnections(
             peer_id=self.peer_id,
             swarms=self.swarms,
@@ -108,7 +116,7 @@ class Engine:
             # These are lambdas because the agent is created below.
             token=lambda group: self.agent.credentials.token(group),
             addresses=lambda: self.agent.announcer.addresses,
-            tls=identity.client_context,
+            dialer=self.dialer,
             publisher=self._publisher,
             tasks=tasks,
         )
@@ -182,6 +190,7 @@ class Engine:
             connect=self.connections.accept,
             limits_by_network=settings.is_send_link,
         )
+        self.server.http.intercept = self.dialer.rendezvous.take_reversal
         self.public_links = PublicLinks(agent, database, offers, settings.public_links)
         self.public_link_server = PublicLinkServer(
             self.public_links,
@@ -310,6 +319,7 @@ class Engine:
         await self.agent.stop(leaving=True)
         await self.connections.stop()
         await self.peer_client.close()
+        await self.dialer.close()
         await self.server.stop()
         if self.store.fetched:  # A daemon that ran only for `cat` exits before its first periodic cleanup.
             await self.cleaner.clean()
@@ -340,7 +350,24 @@ class Engine:
         """Describe whether other peers can download from this device, for the Network row of `status`."""
         if self.identity.sign_in is not None and self.identity.sign_in.is_rejected:
             return "not serving, because the login session has ended."
-        return self.agent.reachability.report
+        return describe_reachability(self.agent.announcer.addresses, self.agent.relay, self.agent.clock)
+
+    def connected_peers(self) -> list[ConnectedPeer]:
+        """Return each peer that has an open connection in either direction, with the best path among them."""
+        incoming = self.server.http.authenticated_connections()
+        users = {peer.peer_id: peer.user for _, peer in self.agent.cache.group_peers()}
+        users |= {connection.peer_id: connection.user for connection in incoming}
+        paths = [
+            *self.dialer.open_paths(),
+            *((connection.peer_id, connection.path) for connection in incoming),
+        ]
+        best: dict[str, NetworkPath] = {}
+        for peer_id, path in sorted(paths, key=lambda item: list(NetworkPath).index(item[1])):
+            best.setdefault(peer_id, path)
+        return [
+            ConnectedPeer(peer_id=peer_id, user=users.get(peer_id, ""), path=path)
+            for peer_id, path in best.items()
+        ]
 
     # --- limits ---------------------------------------------------------------------------------
 
@@ -422,11 +449,8 @@ class Engine:
     def share_rejected(self, key: ShareKey, reason: str) -> None:
         self.offers.reject(key, reason)
 
-    def relayed(self, opened: socket.socket, caller: str) -> None:
-        self.server.http.add_relayed(opened, caller)
-
-    def relay_ended(self) -> None:
-        self.server.http.close_relayed()
+    def relayed(self, opened: socket.socket, circuit: Circuit) -> None:
+        self.server.http.add_dialled(opened, circuit.caller.ip, NetworkPath.RELAYED, circuit)
 
     def trackers_unreachable(self) -> None:
         for driver in self.drivers:

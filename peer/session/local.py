@@ -31,6 +31,7 @@ from peer.tracker.saved_permissions import clear_saved_permissions
 from peer.tracker.tracker_search import TrackerSearch
 from trimaran.errors import TrimaranError
 from trimaran.reports import (
+    ConnectedPeer,
     Limits,
     LocalReplica,
     PublicLinkInfo,
@@ -44,8 +45,9 @@ class PeerStatus(NamedTuple):
 
     peer_id: str
     listen: str | None = None  # HOST:PORT
-    reachable: bool | None = None  # Directly or through a relay. None while unknown.
+    reachable: bool | None = None  # True while a tracker relays for this peer, and otherwise unknown.
     reachability: str = ""  # A description of `reachable` for the user, with the reason.
+    peers: tuple[ConnectedPeer, ...] = ()
     history_bytes: int = 0
     history_budget_bytes: int = 0
 
@@ -205,7 +207,8 @@ class LocalSession(AccountSession):
         return PeerStatus(
             peer_id=self.identity.peer_id,
             listen=self.engine.listen_address,
-            reachable=self.engine.agent.reachability.is_reachable,
+            reachable=True if self.engine.agent.relay.url else None,
+            peers=tuple(self.engine.connected_peers()),
             reachability=" ".join(filter(None, reports)),
             history_bytes=self.engine.history.used_bytes,
             history_budget_bytes=self.engine.history.budget_bytes(),

@@ -15,7 +15,7 @@ import logging
 import resource
 import socket
 import ssl
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, Final, cast
 
@@ -24,6 +24,7 @@ from aiohttp import web
 from cluster.api.certificates import remote_peer_id
 from cluster.api.memory_limit import memory_limit_bytes
 from cluster.api.network.acceptor import Acceptor, ConnectionSlots, accept_with_tls, client_network
+from cluster.api.network.dialing import closed_on_error
 from cluster.api.network.http_connection import (
     MEMORY_BYTES_PER_CONNECTION,
     BoundedConnection,
@@ -31,6 +32,8 @@ from cluster.api.network.http_connection import (
 )
 from cluster.api.network.server_log import server_log
 from cluster.api.network.time_slices import TimeSlices
+from peer.swarm.rendezvous import Circuit
+from trimaran.reports import NetworkPath
 
 log = logging.getLogger("trimaran.peer.listener")
 
@@ -78,10 +81,13 @@ class LimitedServer(web.Server):
         self._time_slices = TimeSlices()
         self.tls = tls  # May be replaced with another context, which applies to new connections.
         slots = min(slots_max, connections_max())
-        self._handshakes = Acceptor(partial(self._serve, self), pending_max=slots // 8, log=log)
+        self._handshakes = Acceptor(self._accept, pending_max=slots // 8, log=log)
         self._unauthenticated: ConnectionSlots[web.RequestHandler] = ConnectionSlots(slots // 8)
         self._users: ConnectionSlots[web.RequestHandler] = ConnectionSlots(slots - 2 * (slots // 8))
-        self._relayed_handshakes = Acceptor(self._relayed_handshake, pending_max=slots // 8, log=log)
+        # The handshakes on the sockets that this peer has opened itself.
+        self._dialled_handshakes = Acceptor(self._accept, pending_max=slots // 8, log=log)
+        # Is offered each accepted socket first, and returns whether it has taken it. It may raise `OSError`.
+        self.intercept: Callable[[socket.socket], Awaitable[bool]] | None = None
         self._socket: socket.socket | None = None
 
     def __call__(self) -> Connection:
@@ -105,7 +111,7 @@ class LimitedServer(web.Server):
     async def stop_listening(self) -> None:
         """Stop accepting connections. Open connections stay open."""
         await self._handshakes.stop()
-        await self._relayed_handshakes.stop()
+        await self._dialled_handshakes.stop()
         if self._socket is not None:
             self._socket.close()
 
@@ -115,20 +121,29 @@ class LimitedServer(web.Server):
         self.pre_shutdown()
         await self.shutdown(0.5)
 
-    def add_relayed(self, opened: socket.socket, caller: str) -> None:
-        """Accept a connection that a relay forwards from the IP address `caller`."""
-        self._relayed_handshakes.add(opened, caller)
+    def add_dialled(
+        self, opened: socket.socket, caller: str, path: NetworkPath, circuit: Circuit | None = None
+    ) -> None:
+        """Serve a socket that this peer has opened for the IP address `caller`, as if it had accepted it."""
 
-    def close_relayed(self) -> None:
-        """Close each relayed connection after its current response, so that the peer reconnects directly."""
-        for connection in self.connections:
-            if cast(Connection, connection).relayed_caller:
-                connection.close()
+        def make_connection() -> Connection:
+            connection = self()
+            connection.path, connection.circuit = path, circuit
+            return connection
 
-    async def _relayed_handshake(self, opened: socket.socket, caller: str) -> None:
-        connection = self()
-        connection.relayed_caller = caller
-        await self._serve(lambda: connection, opened, caller)
+        self._dialled_handshakes.add(opened, caller, partial(self._serve, make_connection))
+
+    def authenticated_connections(self) -> list[Connection]:
+        return [cast(Connection, connection) for connection in self.connections if connection in self._users]
+
+    async def _accept(self, opened: socket.socket, address: str) -> None:
+        try:
+            with closed_on_error(opened):
+                if self.intercept is not None and await self.intercept(opened):
+                    return
+        except OSError:
+            return
+        await self._serve(self, opened, address)
 
     async def _serve(
         self, make_connection: Callable[[], web.RequestHandler], opened: socket.socket, address: str
@@ -144,7 +159,9 @@ class LimitedServer(web.Server):
         connection = cast(Connection, handler)
         connection.peer_id = remote_peer_id(transport.get_extra_info("ssl_object")) or ""
         address, *_ = transport.get_extra_info("peername") or ("",)
-        connection.network = client_network(connection.relayed_caller or str(address))
+        connection.network = client_network(
+            connection.circuit.caller.ip if connection.circuit else str(address)
+        )
         abort_connection(self._unauthenticated.take(connection, connection.network))
         connection.deadline = asyncio.get_running_loop().call_later(
             UNAUTHENTICATED_SECONDS_MAX, abort_connection, connection
@@ -156,6 +173,7 @@ class LimitedServer(web.Server):
 
     def mark_authenticated(self, connection: Connection, user: str, *, is_link: bool = False) -> None:
         """Move a connection to the authenticated pool, or refresh its age. `is_link` marks a swarm connection."""
+        connection.user = user
         if self._release(connection):
             abort_connection(self._users.take(connection, f"{user}/links" if is_link else user))
 
@@ -167,7 +185,9 @@ class LimitedServer(web.Server):
 
 
 class Connection(BoundedConnection):
-    relayed_caller = ""  # The remote IP address, if a relay forwards the connection.
+    path = NetworkPath.DIRECT
+    circuit: Circuit | None = None  # Set if the path is relayed.
+    user = ""  # The user of the latest valid token.
     network = ""  # The `client_network` of the remote peer, even behind a relay.
     peer_id = ""  # The remote peer's id, or "" if it has no peer certificate.
     deadline: asyncio.TimerHandle | None = None  # Closes the connection unless it is authenticated in time.
@@ -192,7 +212,8 @@ def connections_max() -> int:
 
 
 def _listen(host: str, port: int) -> socket.socket:
-    """Create a listening socket. An empty `host` means all addresses, including IPv6 if it is available."""
+    """Create a listening socket. The hosts "" and "::" mean all addresses, including IPv6 if it is available."""
+    host = "" if host == "::" else host
     all_addresses = not host and socket.has_dualstack_ipv6()
     family = socket.AF_INET6 if ":" in host or all_addresses else socket.AF_INET
     return socket.create_server((host, port), family=family, backlog=BACKLOG, dualstack_ipv6=all_addresses)

@@ -1,7 +1,6 @@
 """Fetches pieces, manifests and chunk lists from other peers, with aiohttp.
 
-The client keeps connections alive, and remembers each peer's working address. The TLS handshake authenticates the
-peer before the token is sent.
+The client keeps connections alive. The TLS handshake authenticates the peer before the token is sent.
 
 A peer's certificate names its peer id, so passing that id as `server_hostname` is what authenticates it; the
 addresses are untrusted. The caller verifies the hashes of all bodies.
@@ -10,28 +9,23 @@ addresses are untrusted. The caller verifies the hashes of all bodies.
 from __future__ import annotations
 
 import asyncio
-import ssl
 from collections.abc import Callable, Sequence
 from typing import Final
 
 import aiohttp
 from msgspec import Struct
 
-from cluster.api.network.addresses import host_and_port
-from cluster.api.network.resolver import peer_session
-from peer.caches import evict_oldest
+from cluster.api.network.peer_session import peer_session
 from peer.strategy.bandwidth import RateLimiter, take_all
 from peer.strategy.events import Failure
-from peer.swarm.address_order import answering_first
 from peer.swarm.connection_errors import describe_connection_failure
+from peer.swarm.dialer import Call, Dialer, Endpoint
 from peer.swarm.keep_alive import KeepAliveConnector
+from trimaran.reports import NetworkPath
 
-CONNECT_SECONDS: Final = 5.0
 SILENCE_SECONDS_MAX: Final = 15.0  # A busy peer responds with 429 sooner than this.
 # If a request is cancelled after this long without a byte, its connection may have been dead.
 SUSPECT_SECONDS: Final = 2.0
-REMEMBERED_SECONDS: Final = 60.0  # After this long, all addresses are probed again for a better one.
-REMEMBERED_PEERS_MAX: Final = 1024  # A member can register ever new peers.
 ERROR_BODY_BYTES_MAX: Final = 8 << 10
 READ_SECONDS: Final = 0.25  # Under a rate limit, one read covers at most this much time.
 READ_BYTES_MIN: Final = 1 << 10
@@ -47,11 +41,6 @@ class FetchError(Exception):
         self.retry_after_seconds = retry_after_seconds
 
 
-class Endpoint(Struct, frozen=True):
-    peer_id: str
-    addresses: tuple[str, ...]
-
-
 class Response(Struct):
     """A peer's response. `length` is the body's size, and `piece` is the `Trimaran-Piece` header, if present."""
 
@@ -60,6 +49,7 @@ class Response(Struct):
     piece: int | None
     is_compressed: bool = False
     body: memoryview = memoryview(b"")
+    path: NetworkPath | None = None
 
 
 class Request(Struct, frozen=True):
@@ -78,76 +68,47 @@ class Request(Struct, frozen=True):
     limiters: Sequence[RateLimiter] = ()
 
 
-class _UnreachableError(Exception):
-    """An address does not lead to the peer, so the next one may be tried."""
-
-
 class PeerClient:
-    """The HTTP client for all peers. Create it inside a running event loop, and `close` it.
+    """The HTTP client for all peers. Create it inside a running event loop, and `close` it."""
 
-    `tls` returns the client's TLS context. A connection is reused only while that is the same object.
-    """
-
-    def __init__(self, *, tls: Callable[[], ssl.SSLContext]) -> None:
-        self._tls = tls
+    def __init__(self, dialer: Dialer) -> None:
+        self._dialer = dialer
         self._loop = asyncio.get_running_loop()
-        # Maps a peer id to its working address and when that was found.
-        self._last_address: dict[str, tuple[str, float]] = {}
-        self._connector = KeepAliveConnector()
+        self._connector = KeepAliveConnector(dialer)
         self._http = peer_session(
             self._connector,
-            timeout=aiohttp.ClientTimeout(connect=CONNECT_SECONDS),
+            timeout=aiohttp.ClientTimeout(total=None),
             skip_auto_headers=("Accept", "Accept-Encoding", "Content-Type", "User-Agent"),
         )
-        # aiohttp would repeat an aborted GET request at the same address. It has no public setting for that.
+        # aiohttp would repeat an aborted GET request. It has no public setting for that.
         self._http._retry_connection = False
 
-    async def request(self, endpoint: Endpoint, request: Request) -> Response:
-        """Send a request to the first address that reaches the peer, and return its response. Raises FetchError.
-
-        If the request fails or is cancelled before the whole response has arrived, its connection is closed.
-        """
-        if self._http.closed:
-            raise FetchError(Failure.DISCONNECTED, "this device is shutting down")
-        failures: list[str] = []
-        addresses, found_at = await self._order_addresses(endpoint)
-        for address in addresses:
-            try:
-                return await self._request_at(endpoint.peer_id, address, found_at, request)
-            except _UnreachableError as error:
-                failures.append(f"{address}: {error}")
-        raise FetchError(Failure.DISCONNECTED, "; ".join(failures) or "its address is not known")
-
     def abort_connections(self, peer_id: str | None = None) -> None:
-        """Abort the connections to one peer or to all, and forget which addresses worked. Open requests fail."""
+        """Abort the connections to one peer or to all, and forget which routes worked. Open requests fail."""
         self._connector.abort_connections(peer_id)
-        if peer_id is None:
-            self._last_address.clear()
-        else:
-            self._last_address.pop(peer_id, None)
+        self._dialer.forget(peer_id)
 
     async def close(self) -> None:
         self._connector.abort_connections()
         await self._http.close()
 
-    async def _order_addresses(self, endpoint: Endpoint) -> tuple[list[str], float]:
-        """Return a peer's addresses with the most promising one first, and when that one was found."""
-        now = self._loop.time()
-        last_address, found_at = self._last_address.get(endpoint.peer_id, ("", now))
-        if last_address in endpoint.addresses and (
-            now < found_at + REMEMBERED_SECONDS or self._connector.has_idle_connection(endpoint.peer_id)
-        ):
-            return sorted(endpoint.addresses, key=lambda address: address != last_address), found_at
-        return await answering_first(endpoint.addresses), now
+    async def request(self, endpoint: Endpoint, request: Request) -> Response:
+        """Send a request to a peer, and return its response. Raises FetchError.
 
-    async def _request_at(self, peer_id: str, address: str, found_at: float, request: Request) -> Response:
-        """Send a request to one address, and read the response. Raises FetchError and _UnreachableError."""
+        If the request fails or is cancelled before the whole response has arrived, its connection is closed.
+        """
+        if self._http.closed:
+            raise FetchError(Failure.DISCONNECTED, "this device is shutting down")
+        with self._dialer.calling(endpoint, request.token) as call:
+            response = await self._exchange(call, request)
+        response.path = call.route.path if call.route else None
+        return response
+
+    async def _exchange(self, call: Call, request: Request) -> Response:
         # aiohttp's own read timeout would let a peer trickle its headers for hours.
         silence = asyncio.timeout(SILENCE_SECONDS_MAX)
         try:
-            async with silence, await self._send(peer_id, address, request) as received:
-                self._last_address[peer_id] = address, found_at
-                evict_oldest(self._last_address, REMEMBERED_PEERS_MAX)
+            async with silence, await self._send(call, request) as received:
                 return await self._receive(received, request, silence)
         except aiohttp.ClientResponseError:
             error = FetchError(Failure.MALFORMED, "the response is not valid HTTP")
@@ -161,27 +122,27 @@ class PeerClient:
             deadline = silence.when()
             assert deadline is not None
             if self._loop.time() - (deadline - SILENCE_SECONDS_MAX) >= SUSPECT_SECONDS:
-                self._connector.abort_idle_connections(peer_id)
+                self._abort_similar_connections(call)
             raise
-        # Connections to one peer die together, and each idle one would cost another timeout.
-        self._connector.abort_idle_connections(peer_id)
+        self._abort_similar_connections(call)
         raise error
 
-    async def _send(self, peer_id: str, address: str, request: Request) -> aiohttp.ClientResponse:
-        """Send a request, and wait for the response's headers. Raises _UnreachableError and aiohttp's errors."""
-        try:
-            host_and_port(address)  # An address with a path or another scheme must not be requested.
-            return await self._http.request(
-                "GET" if request.body is None else "POST",
-                address + request.path,
-                headers={"Authorization": f"Bearer {request.token}"},
-                data=request.body,
-                ssl=self._tls(),
-                server_hostname=peer_id,
-                allow_redirects=False,
-            )
-        except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError, ValueError) as error:
-            raise _UnreachableError(describe_connection_failure(error)) from error
+    def _abort_similar_connections(self, call: Call) -> None:
+        """Abort the idle connections on a failed call's path. They die together, and each would cost a timeout."""
+        if call.route is not None:
+            self._connector.abort_idle_connections(call.endpoint.peer_id, call.route.path)
+
+    async def _send(self, call: Call, request: Request) -> aiohttp.ClientResponse:
+        """Send a request, and wait for the response's headers. Raises aiohttp's errors."""
+        return await self._http.request(
+            "GET" if request.body is None else "POST",
+            call.url(request.path),
+            headers={"Authorization": f"Bearer {request.token}"},
+            data=request.body,
+            ssl=self._dialer.tls(),
+            server_hostname=call.endpoint.peer_id,
+            allow_redirects=False,
+        )
 
     async def _receive(
         self, received: aiohttp.ClientResponse, request: Request, silence: asyncio.Timeout

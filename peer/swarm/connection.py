@@ -47,6 +47,7 @@ class SwarmConnection:
         self.have = have
         self.announced: PieceSet = 0  # The local pieces that were announced to the remote peer.
         self.is_outgoing = is_outgoing  # This peer opened the connection.
+        self.is_relayed = False  # This peer opened the connection through the relay.
         self.is_leaving = False  # One side is closing the connection deliberately.
         self.is_introduced = False  # The remote peer was advertised to other peers by PEX.
         self.is_closed = False

@@ -53,6 +53,8 @@ def describe_rejection(status: int) -> str:
             return "it does not share the file any more"
         case 409 | 429:
             return "it is busy"
+        case 421:
+            return "the tracker does not see the peers' own addresses, as behind a load balancer or in one network"
         case 503:
             return "it needs a new token from a tracker, or is stopping"
         case _:

@@ -8,7 +8,6 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
-import ssl
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
@@ -19,19 +18,17 @@ import aiohttp
 from aiohttp import web
 
 from cluster.api.network.acceptor import ConnectionSlots
-from cluster.api.network.addresses import host_and_port
-from cluster.api.network.resolver import peer_session
+from cluster.api.network.peer_session import SingleUseConnector, peer_session
 from cluster.api.network.time_slices import TimeSlices
 from cluster.api.tasks import TaskSet, cancel_and_wait
 from cluster.api.tokens import Claims
 from peer.bitfield import BitfieldError, PieceSet, from_wire, to_wire, without
 from peer.strategy import events as ev
 from peer.supervision.supervisor import Supervisor
-from peer.swarm.address_order import answering_first
 from peer.swarm.authorization import Authorizer, RequestRejectedError
-from peer.swarm.client import Endpoint
 from peer.swarm.connection import FloodError, SwarmConnection, WebSocket, close_socket
 from peer.swarm.connection_errors import describe_connection_failure
+from peer.swarm.dialer import DIAL_SECONDS, Dialer, Endpoint
 from peer.swarm.have_batching import LATER_SECONDS, URGENT_SECONDS, urgent_peers
 from peer.swarm.messages import (
     Frame,
@@ -51,10 +48,10 @@ from peer.swarm.messages import (
 )
 from peer.swarm.peer_exchange import PeerExchange
 from peer.swarm.swarm import Swarm, Swarms
+from trimaran.reports import NetworkPath
 
 log = logging.getLogger("trimaran.peer.swarm")
 
-CONNECT_SECONDS: Final = 5.0
 HELLO_SECONDS: Final = 5.0
 GOODBYE_SECONDS: Final = 0.1  # The delay between sending a `gone` frame and closing.
 STOP_SECONDS: Final = 0.3  # How long shutdown waits for connections to close.
@@ -78,7 +75,7 @@ class SwarmConnections:
     authorizer: Authorizer
     token: Callable[[str], str | None]  # Returns this peer's current token for a group.
     addresses: Callable[[], Iterable[str]]  # Returns the addresses to advertise.
-    tls: Callable[[], ssl.SSLContext]  # Returns the client's TLS context.
+    dialer: Dialer
     publisher: Callable[[Swarm], str]  # Returns the user who published the swarm's share.
     tasks: Supervisor
 
@@ -103,9 +100,11 @@ class SwarmConnections:
 
     async def start(self) -> None:
         self._http = peer_session(
-            timeout=aiohttp.ClientTimeout(total=None, connect=CONNECT_SECONDS, sock_connect=CONNECT_SECONDS),
+            SingleUseConnector(self.dialer.dial),
+            timeout=aiohttp.ClientTimeout(total=None),
             middlewares=(_reject_redirects,),
         )
+        self.dialer.on_improved = self.leave_relay
         self.tasks.supervise("the upkeep of peer connections", self._maintain)
 
     async def stop(self) -> None:
@@ -127,12 +126,23 @@ class SwarmConnections:
 
     def open(self, swarm: Swarm, endpoint: Endpoint) -> None:
         """Start connecting. The swarm's downloads get `on_connected`, also for an existing connection, or `Disconnected`."""
-        key = (swarm, endpoint.peer_id)
-        if key in self._opening or endpoint.peer_id == self.peer_id:
+        if (swarm, endpoint.peer_id) in self._opening or endpoint.peer_id == self.peer_id:
             return
         if (connection := swarm.connections.get(endpoint.peer_id)) is not None:
             swarm.report_connected(connection)
             return
+        self._start_opening(swarm, endpoint)
+
+    def leave_relay(self) -> None:
+        """Replace the relayed connections of downloads where a direct route is known, so that they outlive the trackers."""
+        for swarm in self._connected_swarms():
+            for peer_id, connection in swarm.connections.items():
+                can_move = connection.is_relayed and self.dialer.has_direct_route(peer_id)
+                if can_move and swarm.drivers and (swarm, peer_id) not in self._opening:
+                    self._start_opening(swarm, Endpoint(peer_id, connection.addresses))
+
+    def _start_opening(self, swarm: Swarm, endpoint: Endpoint) -> None:
+        key = (swarm, endpoint.peer_id)
         task = asyncio.create_task(self._open_in_turn(swarm, endpoint))
         self._opening[key] = task
         task.add_done_callback(lambda _: self._opening.pop(key, None))
@@ -148,43 +158,41 @@ class SwarmConnections:
                 await self._open(swarm, endpoint)
 
     async def _open(self, swarm: Swarm, endpoint: Endpoint) -> None:
-        reached = False
         swarm.connect_failures.pop(endpoint.peer_id, None)
-        for address in await answering_first(endpoint.addresses):
-            try:
-                async with asyncio.timeout(CONNECT_SECONDS + HELLO_SECONDS):
-                    connection = await self._connect(swarm, endpoint.peer_id, address)
-            except (PeerRejectedError, OSError, aiohttp.ClientError, ValueError) as error:
-                reached |= isinstance(error, PeerRejectedError | aiohttp.WSServerHandshakeError)
-                swarm.record_connect_failure(
-                    endpoint.peer_id, f"{address}: {describe_connection_failure(error)}"
-                )
-                continue
-            swarm.connect_failures.pop(endpoint.peer_id, None)
-            if (evicted := self._outgoing.take(connection, connection.user)) is not None:
-                evicted.close()
-            self._readers.start(self._read_outgoing(swarm, connection))
+        try:
+            async with asyncio.timeout(DIAL_SECONDS + HELLO_SECONDS):
+                connection = await self._connect(swarm, endpoint)
+        except (PeerRejectedError, OSError, aiohttp.ClientError, ValueError) as error:
+            reached = isinstance(error, PeerRejectedError | aiohttp.WSServerHandshakeError)
+            reason = describe_connection_failure(error)
+            if not isinstance(error, aiohttp.ClientConnectorError):  # The dialer names the addresses itself.
+                reason = f"{next(iter(endpoint.addresses), endpoint.peer_id)}: {reason}"
+            swarm.record_connect_failure(endpoint.peer_id, reason)
+            if endpoint.peer_id not in swarm.connections:
+                swarm.feed(ev.Disconnected(endpoint.peer_id, reached))
             return
-        if endpoint.peer_id not in swarm.connections:
-            swarm.feed(ev.Disconnected(endpoint.peer_id, reached))
+        if (evicted := self._outgoing.take(connection, connection.user)) is not None:
+            evicted.close()
+        self._readers.start(self._read_outgoing(swarm, connection))
 
-    async def _connect(self, swarm: Swarm, peer_id: str, address: str) -> SwarmConnection:
+    async def _connect(self, swarm: Swarm, endpoint: Endpoint) -> SwarmConnection:
         token = self.token(swarm.group.name)
         if token is None or self._http is None:
             raise PeerRejectedError("this peer has no token for the group")
-        # This only validates the URL, and raises ValueError.
-        host_and_port(address)
-        socket = await self._http.ws_connect(
-            address + swarm_path(swarm.manifest_id, "link"),
-            headers={"Authorization": f"Bearer {token}"},
-            ssl=self.tls(),
-            server_hostname=peer_id,
-            max_msg_size=frame_bytes_max(swarm.pieces),
-            compress=0,
-            heartbeat=PING_SECONDS,
-            autoping=False,  # `SwarmConnection` handles pings, so that they count towards the flood limit.
-        )
-        return await self._handshake(swarm, socket, peer_id, token, is_outgoing=True)
+        with self.dialer.calling(endpoint, token) as call:
+            socket = await self._http.ws_connect(
+                call.url(swarm_path(swarm.manifest_id, "link")),
+                headers={"Authorization": f"Bearer {token}"},
+                ssl=self.dialer.tls(),
+                server_hostname=endpoint.peer_id,
+                max_msg_size=frame_bytes_max(swarm.pieces),
+                compress=0,
+                heartbeat=PING_SECONDS,
+                autoping=False,  # `SwarmConnection` handles pings, so that they count towards the flood limit.
+            )
+        connection = await self._handshake(swarm, socket, endpoint.peer_id, token, is_outgoing=True)
+        connection.is_relayed = call.route is not None and call.route.path is NetworkPath.RELAYED
+        return connection
 
     # --- Incoming connections ---
 
@@ -286,6 +294,10 @@ class SwarmConnections:
     # --- Receiving ---
 
     async def _read_outgoing(self, swarm: Swarm, connection: SwarmConnection) -> None:
+        if (
+            connection.is_relayed
+        ):  # A direct route may have been found while this connection was being opened.
+            asyncio.get_running_loop().call_soon(self.leave_relay)
         await self._time_slices.run(connection.user, self._read(swarm, connection))
 
     async def _read(self, swarm: Swarm, connection: SwarmConnection) -> None:
@@ -420,6 +432,7 @@ class SwarmConnections:
             await asyncio.sleep(MAINTENANCE_SECONDS * random.uniform(0.8, 1.2))  # noqa: S311 - spreads the load
             self.close_unauthorized()
             self._close_seeder_connections()
+            self.leave_relay()
             for swarm in self._connected_swarms():
                 self._peer_exchange.introduce_newcomers(swarm)
 

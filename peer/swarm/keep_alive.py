@@ -3,8 +3,6 @@
 aiohttp limits neither the number of idle connections, nor the bytes that a server sends before and after a
 response. It has no public hook for that, so this module subclasses its protocol. `test_peer_client.py` fails if a new
 version bypasses the subclass.
-
-aiohttp pools connections by address and `server_hostname`, so two peers behind one relay never share a connection.
 """
 
 from __future__ import annotations
@@ -19,7 +17,9 @@ from aiohttp.connector import Connection
 from aiohttp.http import HttpProcessingError, RawResponseMessage
 
 from cluster.api.network.abort import abort
-from cluster.api.network.resolver import PeerConnector
+from cluster.api.network.lifo_connector import LifoConnector
+from peer.swarm.dialer import Dialer, current_call
+from trimaran.reports import NetworkPath
 
 # This limit applies to all peers together, because a member can register ever new peers.
 IDLE_CONNECTIONS_MAX: Final = 256
@@ -32,7 +32,7 @@ HEAD_BYTES_MAX: Final = 4 << 10
 class _BoundedHandler(ResponseHandler):
     """A protocol that parses one response for each request, and aborts the connection if more bytes arrive."""
 
-    def __init__(self, idle: dict[_BoundedHandler, str | None]) -> None:
+    def __init__(self, idle: dict[_BoundedHandler, str]) -> None:
         super().__init__(asyncio.get_running_loop())
         self._idle = idle
         self._allowed_bytes = 0
@@ -80,32 +80,60 @@ class _BoundedHandler(ResponseHandler):
         super().connection_lost(exc)
 
 
-class KeepAliveConnector(PeerConnector):
-    """A connector that keeps a bounded number of idle connections. Pass the peer id as `server_hostname`."""
+class KeepAliveConnector(LifoConnector):
+    """A connector that keeps a bounded number of idle connections. Send each request inside `Dialer.calling`."""
 
-    def __init__(self) -> None:
-        super().__init__(keepalive_timeout=IDLE_SECONDS_MAX)
+    def __init__(self, dialer: Dialer) -> None:
+        super().__init__(dialer.dial, keepalive_timeout=IDLE_SECONDS_MAX)
+        self._dialer = dialer
         # The peer id of each idle connection. The least recently used one is first.
-        self._idle: dict[_BoundedHandler, str | None] = {}
+        self._idle: dict[_BoundedHandler, str] = {}
+        self._busy: dict[_BoundedHandler, str] = {}
+        self._released = asyncio.Event()
         self._factory = partial(_BoundedHandler, self._idle)  # type: ignore[assignment]
 
     async def connect(self, req: aiohttp.ClientRequest, *arguments: Any, **options: Any) -> Connection:
-        connection = await super().connect(req, *arguments, **options)
+        call = current_call.get()
+        peer_id = call.endpoint.peer_id
+        for idle in self._idle_connections(peer_id):
+            if self._dialer.is_outdated(call.endpoint, self._dialer.route_of(idle)):
+                idle.close()
+        try:
+            connection = await super().connect(req, *arguments, **options)
+        except aiohttp.ClientConnectorError:
+            # A rendezvous needs a tracker, so during an outage the requests share the connections that exist.
+            if not await self._wait_for_idle_connection(peer_id):
+                raise
+            connection = await super().connect(req, *arguments, **options)
         handler = connection.protocol
         assert isinstance(handler, _BoundedHandler)
+        call.route = self._dialer.route_of(handler)
         self._idle.pop(handler, None)
+        self._busy[handler] = peer_id
         handler.expect_response()
-        connection.add_callback(partial(self._on_released, handler, req.server_hostname))
+        connection.add_callback(partial(self._on_released, handler))
         return connection
 
-    def has_idle_connection(self, peer_id: str) -> bool:
-        return peer_id in self._idle.values()
+    def abort_idle_connections(self, peer_id: str, path: NetworkPath) -> None:
+        for handler in self._idle_connections(peer_id):
+            if self._dialer.route_of(handler).path is path:
+                handler.close()
 
-    def abort_idle_connections(self, peer_id: str) -> None:
-        for handler in [handler for handler, owner in self._idle.items() if owner == peer_id]:
-            handler.close()
+    def _idle_connections(self, peer_id: str) -> list[_BoundedHandler]:
+        return [handler for handler, owner in self._idle.items() if owner == peer_id]
 
-    def _on_released(self, handler: _BoundedHandler, peer_id: str | None) -> None:
+    async def _wait_for_idle_connection(self, peer_id: str) -> bool:
+        """Wait until a connection to a peer is idle. Return False if the peer has none left."""
+        while peer_id not in self._idle.values():
+            if peer_id not in self._busy.values():
+                return False
+            self._released.clear()
+            await self._released.wait()
+        return True
+
+    def _on_released(self, handler: _BoundedHandler) -> None:
+        peer_id = self._busy.pop(handler)
+        self._released.set()
         if not handler.is_connected():
             handler.close()
             return

@@ -10,7 +10,6 @@ import asyncio
 import logging
 import time
 from collections.abc import Awaitable
-from functools import partial
 from typing import Final, TypeVar
 
 from cluster.api import types as t
@@ -33,7 +32,6 @@ from peer.tracker.events import TrackerEvents
 from peer.tracker.group_view import GroupViews
 from peer.tracker.group_watch import GroupWatch
 from peer.tracker.network_monitor import NetworkMonitor
-from peer.tracker.reachability import Reachability
 from peer.tracker.relay_client import RelayClient
 from peer.tracker.saved_permissions import SavedPermissions
 from peer.tracker.swarm_listeners import SwarmListeners
@@ -92,8 +90,7 @@ class TrackerAgent:
         self.announcer = Announcer(
             client, identity.peer_id, self.credentials, clock, events, self._on_tracker_response
         )
-        self._relay = RelayClient(client, identity.peer_id, self.announcer, events, self._tasks)
-        self.reachability = Reachability(client, identity.peer_id, self.announcer, clock, self._relay)
+        self.relay = RelayClient(client, identity.peer_id, events)
         self._watch = GroupWatch(
             client,
             user,
@@ -109,6 +106,7 @@ class TrackerAgent:
             self._on_tracker_response,
             self._tasks,
         )
+        self._watch.on_heartbeat = self.relay.follow_watch
         self._saved_settings = {
             "permissions": rights.setting,
             "the tracker cache": self.cache.setting,
@@ -124,7 +122,7 @@ class TrackerAgent:
         self.announcer.start(self._tasks)
         supervise("the watch of the groups", self._watch.run, scope=ALL_FOLDERS)
         supervise("the refresh of the signing keys", self._watch.run_key_refresh)
-        supervise("the reachability check", partial(self.reachability.run, self.timings))
+        supervise("the relay connection", self.relay.run)
         supervise("the renewal of credentials", self._run_checks, scope=ALL_FOLDERS)
         for name, setting in self._saved_settings.items():
             supervise(f"the saving of {name}", setting.run_autosave)
@@ -132,7 +130,6 @@ class TrackerAgent:
     async def stop(self, *, leaving: bool) -> None:
         """Stop all components and save their state. With `leaving`, also withdraw this peer from all swarms."""
         await cancel_and_wait(*self._tasks)
-        await self._relay.stop()
         for setting in self._saved_settings.values():
             await setting.save()
         await self.announcer.stop(leaving=leaving)
@@ -151,6 +148,8 @@ class TrackerAgent:
 
     def join_group(self, group: str) -> None:
         """Start watching the group and renewing its token."""
+        if group not in self._watch.groups:
+            self.relay.retry_now()
         self._watch.join_group(group)
 
     def watch_groups(self, groups: list[t.GroupView]) -> None:
@@ -192,7 +191,7 @@ class TrackerAgent:
         self._last_contact, self._last_contact_ms = time.monotonic(), self.clock.now_ms()
         if self.trackers_unreachable:
             self.trackers_unreachable = self.is_outage_confirmed = False
-            self.reachability.retry_failed_check()
+            self.relay.reconnect()
             self._events.trackers_reachable()
 
     def _on_network_change(self, change: str) -> None:
@@ -200,14 +199,13 @@ class TrackerAgent:
         log.info("%s; reconnecting", change)
         self.client.abort_connections()
         self.announcer.announce_liveness()
-        self.reachability.check_again()
+        self.relay.reconnect()
         self._events.network_changed()
 
     def _on_tracker_clock_jump(self) -> None:
         """Renew the credentials, because a tracker may have dated them by a wrong clock."""
         self.credentials.renew_after_clock_jump()
         self.credentials.renew_due(list(self._watch.groups))
-        self.reachability.check_again()
 
     async def _run_checks(self) -> None:
         """Renew credentials, and detect outages and network changes.

@@ -10,6 +10,7 @@ from typing import Protocol
 
 from cluster.api import types as t
 from peer.home.records import ShareKey
+from peer.swarm.rendezvous import Circuit
 
 
 class TrackerEvents(Protocol):
@@ -57,11 +58,8 @@ class TrackerEvents(Protocol):
     def share_rejected(self, key: ShareKey, reason: str) -> None:
         """The trackers rejected a share that this peer announced."""
 
-    def relayed(self, opened: socket.socket, caller: str) -> None:
-        """A connection arrived through the relay. `caller` is the remote IP address."""
-
-    def relay_ended(self) -> None:
-        """The relay is no longer used, because this peer is directly reachable."""
+    def relayed(self, opened: socket.socket, circuit: Circuit) -> None:
+        """A connection arrived through the relay."""
 
     def trackers_unreachable(self) -> None: ...
     def trackers_reachable(self) -> None: ...

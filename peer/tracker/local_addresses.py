@@ -16,15 +16,15 @@ from typing import Final, TypeAlias
 from urllib.parse import urlsplit
 
 from cluster.api.network.addresses import is_loopback, join_host_port
-from cluster.api.network.own_addresses import DEFAULT_ROUTE_PROBES, source_address_for
+from cluster.api.network.own_addresses import DEFAULT_ROUTE_PROBES, LOOPBACK, source_address_for
+from cluster.api.network.proxy import ProxyFailedError, proxy_for
 from state_machine import limits
 
 IpAddress: TypeAlias = ipaddress.IPv4Address | ipaddress.IPv6Address
 
 # The IP versions that each wildcard listen address accepts.
-_VERSIONS: Final = {"0.0.0.0": {4}, "::": {6}, "": {4, 6}}  # noqa: S104
+_VERSIONS: Final = {"0.0.0.0": {4}, "::": {4, 6}, "": {4, 6}}  # noqa: S104
 _FAMILIES: Final = {4: socket.AF_INET, 6: socket.AF_INET6}
-_LOOPBACK: Final = (ipaddress.ip_address("127.0.0.1"), ipaddress.ip_address("::1"))
 _DEFAULT_ROUTE_PROBES: Final = tuple(map(ipaddress.ip_address, DEFAULT_ROUTE_PROBES))
 
 
@@ -49,16 +49,17 @@ class LocalAddresses:
         hosts = dict.fromkeys(urlsplit(url).hostname or "" for url in self._trackers())
         if hosts and all(is_loopback(host) for host in hosts):
             # The trackers are reachable only from this device, so all other peers must be local too.
-            found = list(_LOOPBACK)
-        else:
-            found = _local_addresses(address for host in hosts for address in self._resolve(host))
-        usable = [address for address in found if address.version in versions]
-        if not usable:
-            # The trackers have no address of this IP version, or their names resolve to loopback. Use the
-            # default route.
-            usable = [
-                address for address in _local_addresses(_DEFAULT_ROUTE_PROBES) if address.version in versions
-            ]
+            return [peer_url(self._scheme, LOOPBACK, self._port)]
+        routed = _local_addresses(
+            address for host in (*hosts, *_proxy_hosts(hosts)) for address in self._resolve(host)
+        )
+        usable: list[IpAddress] = []
+        for version in sorted(versions):
+            # If the trackers have no address of an IP version, the default route decides.
+            defaults = (probe for probe in _DEFAULT_ROUTE_PROBES if probe.version == version)
+            usable += [address for address in routed if address.version == version] or _local_addresses(
+                defaults
+            )
         return [
             peer_url(self._scheme, str(address), self._port)
             for address in usable[: limits.ADDRESSES_PER_PEER_MAX]
@@ -72,6 +73,14 @@ class LocalAddresses:
                 return []
             self._resolved[host] = [ipaddress.ip_address(sockaddr[0]) for *_, sockaddr in answers]
         return self._resolved[host]
+
+
+def _proxy_hosts(hosts: Iterable[str]) -> list[str]:
+    """Return the proxies for these hosts, because a device behind a proxy may have no other route."""
+    try:
+        return [proxy.host for proxy in map(proxy_for, hosts) if proxy is not None and proxy.host]
+    except ProxyFailedError:
+        return []
 
 
 def _local_addresses(targets: Iterable[IpAddress]) -> list[IpAddress]:

@@ -1,158 +1,145 @@
-"""The client side of the tracker relay, for a peer that cannot accept inbound connections (similar to TURN).
+"""The target's side of the relay, which makes this peer reachable through the trackers (similar to TURN).
 
-The peer keeps a streaming request open to one tracker, and announces that tracker's address as its own. For
-each inbound connection, the tracker sends a ticket on the stream. The peer then connects to the tracker,
-presents the ticket, and serves the socket as if it had accepted it. If the tracker fails, the peer moves to
-another one.
+The peer keeps a control stream open to one tracker. For each incoming connection, the tracker sends a ticket on it.
+The peer then connects to the tracker, presents the ticket, and serves the socket as if it had accepted it. Anyone can
+cause a ticket, so tickets do not share the stream that carries revocations.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-import random
-import socket
-from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Any, Final, TypeAlias
+from typing import Final
+from weakref import WeakValueDictionary
 
+from cluster.api import problems
 from cluster.api import types as t
 from cluster.api.network.acceptor import ConnectionSlots, client_network
-from cluster.api.network.addresses import host_and_port, is_loopback_url
+from cluster.api.network.addresses import host_and_port
 from cluster.api.network.backoff import backoff_seconds
-from cluster.api.tasks import TaskSet, cancel_and_wait
+from cluster.api.network.dialing import closed_on_error, open_socket
+from cluster.api.network.resolver import CachingResolver
+from cluster.api.tasks import TaskSet, cancel_and_wait, wait_for_event
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
 from peer.supervision.stacks import idle
-from peer.supervision.supervisor import Supervisor
-from peer.tracker.announcer import Announcer
+from peer.swarm.rendezvous import Circuit
 from peer.tracker.events import TrackerEvents
+from peer.tracker.retries import jitter
 
 log = logging.getLogger("trimaran.peer.trackers")
 
 CONNECT_SECONDS: Final = 5.0
-CONNECTING_MAX: Final = 128  # Anyone can cause a ticket, without authenticating.
+CONNECTING_MAX: Final = 128
 RETRY_SECONDS: Final = 0.5
-RETRY_SECONDS_MAX: Final = 60.0
-# These errors clear when the user joins a group or a tracker comes back, so they get a shorter backoff.
-TRANSIENT_CODES: Final = ("denied", "cluster-unavailable")
-TRANSIENT_RETRY_SECONDS_MAX: Final = 5.0
-
-# The result of `getaddrinfo`.
-_Addresses: TypeAlias = Sequence[tuple[socket.AddressFamily, socket.SocketKind, int, str, Any]]
+RETRY_SECONDS_MAX: Final = 30.0
 
 
 @dataclass(eq=False)
 class RelayClient:
-    """Maintains a relay while one is wanted. Call `stop` at shutdown. Use only from the event loop."""
+    """Keeps the control stream open while `run` runs. Use only from the event loop."""
 
     _client: TrackerClient
     _peer_id: str
-    _announcer: Announcer
     _events: TrackerEvents
-    _tasks: Supervisor
 
     def __post_init__(self) -> None:
-        self._relay_task: asyncio.Task[None] | None = None
+        self.url: str | None = None  # The tracker that has the control stream now.
+        self.error: str | None = None  # Why the last attempt failed, with a hint.
+        self._watched_url = ""
+        self._disabled: set[str] = set()  # The trackers whose relay is turned off.
+        self._stream: asyncio.Task[None] | None = None
+        self._retry_now = asyncio.Event()
+        self._circuits: WeakValueDictionary[str, Circuit] = WeakValueDictionary()  # By ticket.
+        self._resolve = CachingResolver()
         self._connect_tasks = TaskSet()
         self._connect_slots: ConnectionSlots[asyncio.Task[None]] = ConnectionSlots(CONNECTING_MAX)
-        self._retry_seconds_max = RETRY_SECONDS_MAX
-        self.error: str | None = None  # Why the last relay attempt failed, with a hint.
 
-    @property
-    def url(self) -> str | None:
-        """The address at which the relay accepts connections for this peer, or None without a relay."""
-        return next(iter(self._announcer.relayed_addresses), None)
+    def relay_urls(self) -> list[str]:
+        """Return the trackers through which to call other peers, best first."""
+        enabled = [url for url in self._client.ranked_trackers if url not in self._disabled]
+        return sorted(enabled, key=lambda url: url != self.url)
 
-    def set_enabled(self, is_wanted: bool) -> None:
-        if is_wanted and self._relay_task is None:
-            self._relay_task = self._tasks.supervise("the relay connection", self._maintain_relay)
-        elif not is_wanted and self._relay_task is not None:
-            self._relay_task.cancel()
-            self._relay_task = None
-            self._announcer.set_relayed_addresses([])
-            self._events.relay_ended()
+    def retry_now(self) -> None:
+        """End the backoff, because the trackers may accept the control stream now."""
+        self._retry_now.set()
 
-    async def stop(self) -> None:
-        await cancel_and_wait(*self._connect_tasks, self._relay_task)
+    def reconnect(self) -> None:
+        """Replace the control stream, which may be dead. Open circuits stay open."""
+        self.retry_now()
+        if self._stream is not None:
+            self._stream.cancel()
 
-    async def _maintain_relay(self) -> None:
+    def follow_watch(self, url: str) -> None:
+        """Leave a tracker that the watch has left. Its heartbeats detect a failure ten times sooner."""
+        if url != self._watched_url:
+            self._watched_url = url
+            if url != self.url:
+                self.reconnect()
+
+    async def run(self) -> None:
         failures = 0
-        last = None  # The tracker whose relay broke most recently is tried last.
-        while True:
-            trackers = self._client.trackers
-            random.shuffle(trackers)
-            for tracker in sorted(trackers, key=lambda url: url == last):
-                # The stream ends by itself when the tracker falls silent.
-                if await idle(self._use_tracker(tracker)):
-                    failures, last = 0, tracker
-                    break
-            else:
-                self._announcer.set_relayed_addresses([])
-                failures += 1
-                await asyncio.sleep(backoff_seconds(failures, RETRY_SECONDS, self._retry_seconds_max))
-
-    async def _use_tracker(self, tracker: str) -> bool:
-        """Relay through one tracker until it fails. Return whether the relay was established at all."""
-        is_used = False
-        addresses: _Addresses = ()
         try:
-            async for message in self._client.relay_peer(tracker, self._peer_id):
-                if message.address:
-                    is_used, self.error = True, None
-                    log.info("relaying inbound connections through %s", message.address)
-                    # A tracker behind NAT has an external and an internal address, so announce both.
-                    dialled = [] if is_loopback_url(tracker) else [tracker]
-                    self._announcer.set_relayed_addresses(list(dict.fromkeys([*dialled, message.address])))
-                if message.ticket:
-                    # The name is resolved only once, so that a flood of tickets takes no threads.
-                    addresses = addresses or await _resolve(tracker)
-                    self._start_connecting(addresses, message)
-        except TrackerError as error:
-            self.error = f"{error.message} {error.hint}".strip()
-            self._retry_seconds_max = (
-                TRANSIENT_RETRY_SECONDS_MAX if error.code in TRANSIENT_CODES else RETRY_SECONDS_MAX
-            )
-            log.info("relay unavailable: %s", error.message)
-        return is_used
+            await wait_for_event(self._retry_now)  # Only the members of a group may use the relay.
+            while True:
+                self._retry_now.clear()
+                self._stream = stream = asyncio.create_task(self._use_first_tracker())
+                await idle(asyncio.wait([stream]))  # The stream ends by itself when the tracker falls silent.
+                failures = 1 if self.url else failures + 1
+                self.url = None
+                if not stream.cancelled():
+                    stream.result()
+                await wait_for_event(
+                    self._retry_now, backoff_seconds(failures, RETRY_SECONDS, RETRY_SECONDS_MAX, jitter)
+                )
+        finally:
+            self.url = None
+            await cancel_and_wait(self._stream, *self._connect_tasks)
 
-    def _start_connecting(self, addresses: _Addresses, message: t.RelayMessage) -> None:
-        """Start to claim an inbound connection. At the limit, the network with the most attempts loses one."""
-        task = self._connect_tasks.start(self._connect_back(addresses, message))
+    async def _use_first_tracker(self) -> None:
+        """Read the control stream of the first tracker that provides one, until it ends."""
+        for tracker in sorted(self._client.ranked_trackers, key=lambda url: url != self._watched_url):
+            try:
+                await self._read_stream(tracker)
+            except TimeoutError:
+                self.error = f"{tracker} does not answer."
+            except TrackerError as error:
+                self.error = f"{error.message} {error.hint}".strip()
+                if error.code == problems.UNSUPPORTED.code:
+                    self._disabled.add(tracker)
+            if self.url:
+                log.info("the relay has ended: %s", self.error)
+                return
+
+    async def _read_stream(self, tracker: str) -> None:
+        async with asyncio.timeout(CONNECT_SECONDS) as first_message:
+            async for message in self._client.relay_peer(tracker, self._peer_id):
+                first_message.reschedule(None)
+                self.url, self.error = tracker, None
+                self._disabled.discard(tracker)
+                if message.caller is not None:
+                    self._start_connecting(tracker, message.ticket, message.caller)
+                elif (circuit := self._circuits.pop(message.ticket, None)) is not None:
+                    circuit.target = message.target
+
+    def _start_connecting(self, tracker: str, ticket: str, caller: t.SocketAddress) -> None:
+        """Start to claim an incoming connection. At the limit, the network with the most attempts loses one."""
+        task = self._connect_tasks.start(self._connect_back(tracker, ticket, caller))
         task.add_done_callback(self._connect_slots.release)
-        if (evicted := self._connect_slots.take(task, client_network(message.caller))) is not None:
+        if (evicted := self._connect_slots.take(task, client_network(caller.ip))) is not None:
             evicted.cancel()
 
-    async def _connect_back(self, addresses: _Addresses, message: t.RelayMessage) -> None:
-        """Connect to the tracker to claim an inbound connection, and hand the socket to the piece server."""
-        for family, *_, address in addresses:
-            try:
-                opened = await _present_ticket(family, address, message.ticket)
-            except OSError as error:
-                log.info("a connection from the relay at %s failed: %r", address[0], error)
-                continue
-            self._events.relayed(opened, message.caller)
-            return
-
-
-async def _resolve(tracker: str) -> _Addresses:
-    """Return the socket addresses of a tracker, or none if its name cannot be resolved."""
-    try:
-        return await asyncio.get_running_loop().getaddrinfo(*host_and_port(tracker), type=socket.SOCK_STREAM)
-    except (OSError, ValueError) as error:
-        log.info("a connection from the relay %s failed: %s", tracker, error)
-        return ()
-
-
-async def _present_ticket(family: socket.AddressFamily, address: Any, ticket: str) -> socket.socket:
-    """Connect to the relay, send the ticket, and return the non-blocking socket. Raises OSError."""
-    loop, opened = asyncio.get_running_loop(), socket.socket(family)
-    try:
-        opened.setblocking(False)
-        async with asyncio.timeout(CONNECT_SECONDS):
-            await loop.sock_connect(opened, address)
-            await loop.sock_sendall(opened, ticket.encode())
-    except BaseException:
-        opened.close()
-        raise
-    return opened
+    async def _connect_back(self, tracker: str, ticket: str, caller: t.SocketAddress) -> None:
+        """Present a ticket on a new connection to the tracker, and hand the socket to the piece server."""
+        circuit = self._circuits[ticket] = Circuit(caller)
+        try:
+            async with asyncio.timeout(CONNECT_SECONDS):
+                with closed_on_error(await open_socket(*host_and_port(tracker), self._resolve)) as opened:
+                    await asyncio.get_running_loop().sock_sendall(
+                        opened, f"TRIMARAN-RELAY {ticket}\n".encode()
+                    )
+        except (OSError, ValueError) as error:
+            log.info("a connection from the relay at %s failed: %r", tracker, error)
+        else:
+            self._events.relayed(opened, circuit)

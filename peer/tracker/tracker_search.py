@@ -57,7 +57,9 @@ class TrackerSearch:
         while True:
             await asyncio.sleep(ASK_SECONDS * random.uniform(0.7, 1.3))  # noqa: S311 - jitter
             if self._agent.trackers_unreachable and (await self._cluster()).is_in_a_home:
-                peers = list(self._agent.cache.last_addresses.items())
+                peers = list(
+                    {peer.peer_id: peer.addresses for _, peer in self._agent.cache.group_peers()}.items()
+                )
                 asked = random.sample(peers, min(len(peers), ASKED_PER_ROUND_MAX))
                 await asyncio.gather(*(self._ask(*peer) for peer in asked))
 

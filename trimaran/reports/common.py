@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from enum import StrEnum
 from typing import Literal
 
 from trimaran.structs import FrozenStruct
@@ -37,3 +38,12 @@ class Device(FrozenStruct):
     machine: str  # An id that all peers on one physical machine share.
     # None while the device is online.
     offline_since: str | None
+
+
+class NetworkPath(StrEnum):
+    """How a connection between two peers was made, best first. Only a relayed one passes through a tracker."""
+
+    DIRECT = "direct"
+    REVERSED = "reversed"  # The called peer has connected to the caller.
+    PUNCHED = "punched"  # Both have connected at once, through their routers.
+    RELAYED = "relayed"

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from trimaran.structs import FrozenStruct
 
-from .common import JoinRole, Role
+from .common import JoinRole, NetworkPath, Role
 from .files import (
     SharedFile,
 )
@@ -101,6 +101,14 @@ class PendingRequest(FrozenStruct):
     role: JoinRole
 
 
+class ConnectedPeer(FrozenStruct):
+    """Another device to which this one has a connection now."""
+
+    peer_id: str
+    user: str  # Empty if it is unknown.
+    path: NetworkPath
+
+
 class Status(FrozenStruct):
     """The status of this device.
 
@@ -118,8 +126,9 @@ class Status(FrozenStruct):
     listen: str | None
     page: str | None
     groups: list[str] | None
-    reachable: bool | None  # Whether other peers can connect, directly or by relay. None if unknown.
+    reachable: bool | None  # True while other peers can connect through the trackers. Otherwise None.
     reachability: str  # A human-readable form of `reachable`.
+    peers: list[ConnectedPeer] = []
     # The size of the history store. This and its budget are 0 while nothing is served.
     history_bytes: int = 0
     history_budget_bytes: int = 0

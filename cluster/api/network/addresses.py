@@ -42,6 +42,23 @@ def join_host_port(host: str, port: int) -> str:
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
+def is_ip_address(host: str) -> bool:
+    try:
+        ip_address(host)
+    except ValueError:
+        return False
+    return True
+
+
+def is_private(host: str) -> bool:
+    """Return whether `host` is an IP address that the internet does not route. A host name is not private."""
+    return is_ip_address(host) and not ip_address(host).is_global
+
+
+def is_private_url(url: str) -> bool:
+    return is_private(urlsplit(url).hostname or "")
+
+
 def is_loopback(host: str) -> bool:
     """Return whether `host` is a loopback address or "localhost".
 

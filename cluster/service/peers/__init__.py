@@ -1,1 +1,1 @@
-"""Tracker services for peers: announcements, leases, swarm samples, reachability checks and the relay."""
+"""Tracker services for peers: announcements, leases, swarm samples and the relay."""

@@ -1,13 +1,14 @@
-"""A TCP relay for peers that cannot accept connections, because they are behind NAT or a firewall.
+"""A TCP relay, through which every peer can be reached at every node.
 
 The relay routes by TLS server name (SNI), and shares the port of the node's HTTP API:
 
-- The unreachable peer keeps a control request open to this node, and announces the node's address as its own.
-- Another peer connects to that address. Its TLS ClientHello has the target's peer id as the server name.
+- Each peer keeps a control request open to one node.
+- Another peer connects to any node. Its TLS ClientHello has the target's peer id as the server name.
 - The HTTP server offers every new connection to `Relay.receive`, which peeks at the ClientHello and sends the
   target a one-time ticket over the control request.
 - The target opens a connection to this node and presents the ticket. The relay then copies bytes between the
-  two connections.
+  two connections, which form a *circuit*.
+- A ClientHello or a ticket that arrives at the wrong node, as behind a load balancer, is passed on (`Forwarding`).
 
 Traffic is charged to the target's user, and all access keys of one creator count as one user. A connection is
 closed when that user's quota is exhausted, or when the target loses permission to use the relay.
@@ -24,17 +25,20 @@ import secrets
 import socket
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Final, TypeAlias
 
 from cluster.api import problems as kinds
 from cluster.api import types as t
-from cluster.api.network.acceptor import ConnectionSlots, client_network, until_readable
+from cluster.api.network.acceptor import ConnectionSlots, client_network, unmap_ipv4, until_readable
+from cluster.api.network.dialing import closed_on_error
+from cluster.api.tasks import TaskSet
+from cluster.service.peers.forwarding import QUERY, Forwarding
 from cluster.service.problems import ProblemError
 from cluster.service.settings import ServiceSettings
 
 GREETING_SECONDS: Final = 3.0  # The timeout for the ClientHello or ticket on a new connection.
-CONNECT_BACK_SECONDS: Final = 10.0  # The timeout for the target peer to connect back.
+CONNECT_BACK_SECONDS: Final = 5.0  # The timeout for the target peer to connect back.
 IDLE_SECONDS: Final = 120.0  # Peers close their idle connections sooner than this.
 DAY_SECONDS: Final = 86_400
 # Per control request. A ticket stays queued after its circuit has ended, so the connection limits do not cover it.
@@ -44,8 +48,8 @@ _CHUNK_BYTES: Final = 128 << 10
 _BURST_SECONDS: Final = 0.05
 _POLL_SECONDS: Final = 0.01  # The polling interval while a ClientHello or ticket is incomplete.
 _GREETING_BYTES_MAX: Final = 5 + (16 << 10)  # The maximum size of a TLS record, including its header.
-_TICKET: Final = re.compile(rb"TRIMARAN-RELAY [0-9a-f]{32}\n")
-_TICKET_BYTES: Final = 48  # The length of every match of `_TICKET`.
+_TICKET: Final = re.compile(rb"TRIMARAN-RELAY ([0-9a-f]{32})\n")
+_LINE_BYTES_MAX: Final = 80  # This is longer than a ticket or a query.
 _TLS_HANDSHAKE: Final = b"\x16"
 # Matches a TLS server_name extension (RFC 6066, section 3) that holds a 52-character peer id.
 _PEER_NAME: Final = re.compile(rb"\x00\x00\x00\x39\x00\x37\x00\x00\x34([a-z2-7]{52})")
@@ -90,21 +94,23 @@ class _UserQuota:
 class WaitingPeer:
     """A peer with an open control request. The request's handler streams `messages` until it gets None."""
 
-    def __init__(self, user: str, is_allowed: Callable[[], bool]) -> None:
+    def __init__(self, user: str, is_allowed: Callable[[], bool], is_connected: Callable[[], bool]) -> None:
+        self.is_connected = is_connected
+        self.redeemed_tickets = 0
         self.user = user
         self.is_allowed = is_allowed
         self.messages: asyncio.Queue[t.RelayMessage | None] = asyncio.Queue()
 
 
 class Relay:
-    """The relay of one node. `address` returns the node's URL. Use this class only on the event loop."""
+    """The relay of one node. Use this class only on the event loop."""
 
-    def __init__(self, settings: ServiceSettings, address: Callable[[], str]) -> None:
-        self._address = address
+    def __init__(self, settings: ServiceSettings, forwarding: Forwarding) -> None:
+        self._forwarding = forwarding
         self._peers: dict[str, WaitingPeer] = {}  # The targets that accept new circuits, by peer id.
         self._users: defaultdict[str, _UserQuota] = defaultdict(lambda: _UserQuota(settings))
-        # Each future resolves to the connection on which the target presents the ticket.
-        self._pending_tickets: dict[bytes, asyncio.Future[socket.socket]] = {}
+        # Each future resolves to the connection on which the target presents the ticket, and its source.
+        self._pending_tickets: dict[str, asyncio.Future[tuple[socket.socket, t.SocketAddress]]] = {}
         descriptors, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
         # A circuit uses two file descriptors. Leave most descriptors for the node's API clients.
         connections_max = min(settings.relay_connections_max, max(1, descriptors // 16))
@@ -112,12 +118,15 @@ class Relay:
         self._slots: ConnectionSlots[_Circuit] = ConnectionSlots(max(1, connections_max))
         # The target of each open circuit. A circuit can outlive its target's control request.
         self._circuits: dict[_Circuit, WaitingPeer] = {}
+        # The connections that were passed on to another node, which applies the quotas.
+        self._forwarded = TaskSet()
+        self._forwarded_slots: ConnectionSlots[_Circuit] = ConnectionSlots(max(1, connections_max))
 
     def stop(self) -> None:
         """Close all control requests and circuits. The peers then switch to another node."""
         for peer in self._peers.values():
             peer.messages.put_nowait(None)
-        for circuit in self._circuits:
+        for circuit in (*self._circuits, *self._forwarded):
             circuit.cancel()
 
     def is_eligible(self, peer: WaitingPeer) -> bool:
@@ -138,12 +147,12 @@ class Relay:
 
     @contextmanager
     def register_target(
-        self, peer_id: str, user: str, is_allowed: Callable[[], bool]
+        self, peer_id: str, user: str, is_allowed: Callable[[], bool], is_connected: Callable[[], bool]
     ) -> Iterator[WaitingPeer]:
         """Register a peer as a relay target for the duration of the `with` block.
 
-        Its circuits stay open while `is_allowed` returns True. Raises `ProblemError` if the relay is disabled
-        or the user's daily quota is exhausted.
+        Its circuits stay open while `is_allowed` returns True. `is_connected` says whether the control request is
+        still open. Raises `ProblemError` if the relay is disabled or the user's daily quota is exhausted.
         """
         if not self._is_enabled:
             raise ProblemError(
@@ -157,8 +166,8 @@ class Relay:
                 "Your daily relay quota on this node is used up.",
                 retry_after_seconds=3600.0,
             )
-        peer = WaitingPeer(user, is_allowed)
-        peer.messages.put_nowait(t.RelayMessage(address=self._address()))
+        peer = WaitingPeer(user, is_allowed, is_connected)
+        peer.messages.put_nowait(t.RelayMessage())
         previous = self._peers.get(peer_id)
         if previous is not None:  # The peer has reconnected, so its previous control request is dead.
             previous.messages.put_nowait(None)
@@ -178,39 +187,65 @@ class Relay:
         if not self._is_enabled:
             return False
         try:
-            async with asyncio.timeout(GREETING_SECONDS):
-                await until_readable(connection, GREETING_SECONDS)
-                greeting = await _peek_greeting(connection)
+            with closed_on_error(connection):
+                async with asyncio.timeout(GREETING_SECONDS):
+                    return await self._route(connection, address)
         except OSError:  # This includes TimeoutError.
-            connection.close()
             return True
-        except asyncio.CancelledError:
-            connection.close()
-            raise
-        if _TICKET.fullmatch(greeting):
-            self._redeem_ticket(connection, greeting)
-            return True
-        if greeting.startswith(_TLS_HANDSHAKE) and (name := _PEER_NAME.search(greeting)):
-            self._open_circuit(connection, address, name[1].decode())
-            return True
-        return False
 
-    def _redeem_ticket(self, connection: socket.socket, ticket: bytes) -> None:
-        target_connection = self._pending_tickets.pop(ticket, None)
-        if target_connection is None or target_connection.done():
-            connection.close()
-            return
-        connection.recv(len(ticket))
-        target_connection.set_result(connection)
+    async def _route(self, connection: socket.socket, address: str) -> bool:
+        """Do the work of `receive`. Raises OSError if the connection must be closed."""
+        greeting = await _peek_greeting(connection)
+        if query := QUERY.fullmatch(greeting):
+            connection.recv(len(greeting))
+            if not self._has(query[1].decode()):
+                raise ConnectionRefusedError("this node does not have the peer or ticket")
+            client = await self._forwarding.accept(connection)
+            greeting = await _peek_greeting(connection)
+            # A connection is forwarded only once, so that it cannot loop.
+            if not self._has(key := _key_in(greeting)):
+                raise ConnectionRefusedError("the peer or ticket is gone")
+        elif key := _key_in(greeting):
+            client = t.SocketAddress(ip=unmap_ipv4(address), port=connection.getpeername()[1])
+        else:
+            return False
+        if not self._has(key):
+            self._start_forwarding(connection, client, key)
+        elif key in self._pending_tickets:
+            connection.recv(len(greeting))
+            self._pending_tickets.pop(key).set_result((connection, client))
+        else:
+            self._open_circuit(connection, client, self._peers[key])
+        return True
 
-    def _open_circuit(self, caller: socket.socket, address: str, peer_id: str) -> None:
+    def _has(self, key: str) -> bool:
+        """Return whether a ticket is awaited here, or a peer waits here. The two kinds of key differ in length."""
+        if key in self._pending_tickets:
+            return not self._pending_tickets[key].done()
+        return key in self._peers and self._peers[key].is_connected()
+
+    def _start_forwarding(self, connection: socket.socket, client: t.SocketAddress, key: str) -> None:
+        async def forward() -> None:
+            with suppress(OSError):
+                async with asyncio.timeout(GREETING_SECONDS):
+                    node = await self._forwarding.find(key, client)
+                with node:
+                    # Without a pause, a fast transfer would never yield to the event loop.
+                    await _copy_both_ways(connection, node, lambda _: asyncio.sleep(0))
+
+        task = self._forwarded.start(forward())
+        task.add_done_callback(lambda _: connection.close())
+        task.add_done_callback(self._forwarded_slots.release)
+        if (evicted := self._forwarded_slots.take(task, client_network(client.ip))) is not None:
+            evicted.cancel()
+
+    def _open_circuit(self, caller: socket.socket, address: t.SocketAddress, peer: WaitingPeer) -> None:
         """Start a circuit from `caller` to a waiting peer.
 
         At a connection limit, the network or user with the most circuits loses one. The caller is
         disconnected if the peer has fallen behind in reading its tickets.
         """
-        peer = self._peers.get(peer_id)
-        if peer is None or not self.is_eligible(peer) or peer.messages.qsize() >= UNSENT_TICKETS_MAX:
+        if not self.is_eligible(peer) or peer.messages.qsize() >= UNSENT_TICKETS_MAX:
             caller.close()
             return
         user = self._users[peer.user]
@@ -218,7 +253,7 @@ class Relay:
         self._circuits[circuit] = peer
         # Callers' networks compete for the user's slots, and users for the node's. `take` never fails, and
         # returns the circuit that it has evicted, if any.
-        evicted_from_user = user.slots.take(circuit, client_network(address))
+        evicted_from_user = user.slots.take(circuit, client_network(address.ip))
         evicted_from_node = self._slots.take(circuit, peer.user)
         for evicted in (evicted_from_user, evicted_from_node):
             if evicted is not None:
@@ -233,32 +268,46 @@ class Relay:
         circuit.add_done_callback(release)
 
     async def _run_circuit(
-        self, caller: socket.socket, peer: WaitingPeer, address: str, user: _UserQuota
+        self, caller: socket.socket, peer: WaitingPeer, address: t.SocketAddress, user: _UserQuota
     ) -> None:
         """Ask the target to connect back, then copy bytes until both directions are closed."""
-        ticket = b"TRIMARAN-RELAY %b\n" % secrets.token_hex(16).encode()
+        ticket = secrets.token_hex(16)
+        redeemed_before = peer.redeemed_tickets
         target_connection = self._pending_tickets[ticket] = asyncio.get_running_loop().create_future()
-        peer.messages.put_nowait(t.RelayMessage(ticket=ticket.decode(), caller=address))
+        peer.messages.put_nowait(t.RelayMessage(ticket=ticket, caller=address))
         try:
             async with asyncio.timeout(CONNECT_BACK_SECONDS):
-                target = await target_connection
+                target, source = await target_connection
+            peer.redeemed_tickets += 1
+            peer.messages.put_nowait(t.RelayMessage(ticket=ticket, target=source))
             await _copy_both_ways(caller, target, user.count)
         except TimeoutError:
-            pass  # The target did not connect back. Its control request will detect if it is gone.
+            # The target may have moved to another node, which callers reach only once it is unknown here.
+            if peer.redeemed_tickets == redeemed_before:
+                peer.messages.put_nowait(None)
         finally:
             self._pending_tickets.pop(ticket, None)
             if target_connection.done() and not target_connection.cancelled():
-                target_connection.result().close()
+                target_connection.result()[0].close()
+
+
+def _key_in(greeting: bytes) -> str:
+    """Return the ticket or the peer id in a greeting, or "" if it has neither."""
+    found = (
+        _PEER_NAME.search(greeting) if greeting.startswith(_TLS_HANDSHAKE) else _TICKET.fullmatch(greeting)
+    )
+    return found[1].decode() if found else ""
 
 
 async def _peek_greeting(connection: socket.socket) -> bytes:
-    """Return the first TLS record or the ticket, without consuming it from the socket. Raises OSError.
+    """Return the first TLS record or line, without consuming it from the socket. Raises OSError.
 
-    The socket must be readable. Returns b"" if it is closed. The caller must set a timeout.
+    Returns b"" if the socket is closed. The caller must set a timeout.
     """
+    await until_readable(connection, GREETING_SECONDS)
     while True:
         data = connection.recv(_GREETING_BYTES_MAX, socket.MSG_PEEK)
-        length = _TICKET_BYTES
+        length = data.find(b"\n") + 1 or _LINE_BYTES_MAX
         if data.startswith(_TLS_HANDSHAKE):
             # A record has a 5-byte header, which ends with the payload length (RFC 8446, section 5.1).
             length = 5 + int.from_bytes(data[3:5], "big") if len(data) >= 5 else 5

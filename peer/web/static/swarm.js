@@ -32,6 +32,7 @@ function Rarities({ cells }) {
 
 function PeerRow({ peer, pieces }) {
   return html`<tr class=${peer.is_connected ? "" : "quiet"}><td><bdi>${peerLabel(peer)}</bdi></td>
+    <td>${peer.path ?? "–"}</td>
     <td class="number">${peer.is_connected ? percent(peer.available_pieces, pieces) : "–"}</td>
     <td class="number">${peer.is_connected ? formatRate(peer.rate_bytes_per_second) : "Disconnected"}</td>
     <td class="number">${peer.pieces}</td><td class="number">${peer.requests}</td></tr>`;
@@ -54,7 +55,7 @@ export function Swarm({ swarm }) {
     <${Rarities} cells=${cells}/>
     ${
       swarm.peers.length > 0 &&
-      html`<table class="list" aria-label="Peers"><thead><tr><th>Peer</th>
+      html`<table class="list" aria-label="Peers"><thead><tr><th>Peer</th><th>Path</th>
         ${["Has", "Rate", "Pieces sent", "In flight"].map((text) => html`<th class="number">${text}</th>`)}</tr></thead>
       <tbody>${swarm.peers.map((peer) => html`<${PeerRow} key=${peer.peer_id} peer=${peer} pieces=${swarm.pieces}/>`)}</tbody></table>`
     }

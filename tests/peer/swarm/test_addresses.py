@@ -9,7 +9,8 @@ from pathlib import Path
 import pytest
 
 from cluster.api.network.addresses import HELLO_PATH, host_and_port, is_loopback_url
-from peer.swarm.client import Endpoint, PeerClient, Request
+from peer.swarm.client import PeerClient, Request
+from peer.swarm.dialer import Endpoint
 from testkit.logins import peer_id, peer_key
 from testkit.peers.devices import Devices
 from testkit.tls import peer_server_tls

@@ -14,7 +14,8 @@ import pytest
 
 from peer.chunks import blake3_digest
 from peer.manifest import FileEntry, LinkEntry
-from peer.swarm.client import Endpoint, FetchError, PeerClient, Request
+from peer.swarm.client import FetchError, PeerClient, Request
+from peer.swarm.dialer import Endpoint
 from peer.swarm.messages import FrameError, decode
 from testkit.files import corrupt, paths_below
 from testkit.logins import peer_key

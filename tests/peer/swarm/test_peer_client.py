@@ -11,12 +11,13 @@ from collections.abc import AsyncIterator
 from contextlib import closing, suppress
 
 import pytest
+from peer.swarm.address_order import answering_first
 
 from cluster.api.tasks import cancel_and_wait
 from peer.strategy.bandwidth import RateLimiter
 from peer.strategy.events import Failure
-from peer.swarm.address_order import answering_first
-from peer.swarm.client import Endpoint, FetchError, PeerClient, Request, Response
+from peer.swarm.client import FetchError, PeerClient, Request, Response
+from peer.swarm.dialer import Endpoint
 from testkit.logins import peer_key
 from testkit.network.forgetful_proxy import forgetful_proxy
 from testkit.tls import peer_client_tls, peer_server_tls

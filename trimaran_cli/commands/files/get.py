@@ -290,7 +290,7 @@ def _print_report(out: Output, report: DownloadResult) -> None:
         sender = source.address if source.address and not report.group else peer_label(source)
         lines.append(
             f"  from {sender}: {format_size(source.bytes)} ({percentage}), "
-            f"{format_count(source.pieces, 'piece')}"
+            f"{format_count(source.pieces, 'piece')}, {source.path}"
         )
     if report.sha256:
         lines.append(f"  sha256 {report.sha256}")

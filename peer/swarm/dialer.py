@@ -1,0 +1,316 @@
+"""Opens every connection to a peer, on the best path that works.
+
+A *route* is one way to reach a peer: an address, a technique of the rendezvous, or a tracker's relay. The dialer tries
+the route that last worked, then the peer's addresses, and then the relay, with staggered starts (RFC 8305). While a
+peer is relayed, the dialer looks for a direct route in the background, with exponential backoff.
+
+A route works once the TLS handshake has proved the peer's id, because a private address may lead to another host.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import socket
+import ssl
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar
+from dataclasses import dataclass
+from functools import partial
+from typing import Final, TypeVar
+from weakref import WeakKeyDictionary
+
+import aiohttp
+from aiohttp.client_proto import ResponseHandler
+from msgspec import Struct
+
+from cluster.api.network.abort import abort
+from cluster.api.network.addresses import host_and_port
+from cluster.api.network.backoff import backoff_seconds
+from cluster.api.network.dialing import HEAD_START_SECONDS, open_socket, race
+from cluster.api.network.lifo_connector import Handshake
+from cluster.api.network.resolver import CachingResolver, resolve_untrusted
+from cluster.api.tasks import cancel_and_wait
+from peer.caches import evict_oldest
+from peer.swarm.connection_errors import describe_connection_failure
+from peer.swarm.rendezvous import RendezvousCaller, Technique
+from trimaran.reports import NetworkPath
+
+log = logging.getLogger("trimaran.peer.swarm")
+
+R = TypeVar("R")
+T = TypeVar("T")
+
+STEP_SECONDS: Final = 5.0  # The timeout for opening one route, and again for its TLS handshake.
+DIAL_SECONDS: Final = 12.0  # The timeout for all routes together.
+RELAYS_MAX: Final = 3  # Any tracker will do, so the others are only for failover.
+SEARCH_HEAD_START_SECONDS: Final = 0.05  # This only lets the better of two working routes win.
+SEARCH_RETRY_SECONDS: Final = 2.0
+SEARCH_RETRY_SECONDS_MAX: Final = 600.0
+SEARCHES_MAX: Final = 16
+REMEMBERED_PEERS_MAX: Final = 1024  # A member can register ever new peers.
+
+
+class Endpoint(Struct, frozen=True):
+    peer_id: str
+    addresses: tuple[str, ...]
+
+
+class Route(Struct, frozen=True):
+    """A way to reach a peer. It has either a URL, which is a tracker's if the path is relayed, or a technique."""
+
+    path: NetworkPath
+    url: str = ""
+    technique: Technique | None = None
+
+    def __str__(self) -> str:
+        if self.path is NetworkPath.PUNCHED:
+            return f"hole punching ({self.technique})"
+        return f"relay {self.url}" if self.path is NetworkPath.RELAYED else self.technique or self.url
+
+
+@dataclass
+class Call:
+    """One HTTP request to a peer. The connector sets `route`."""
+
+    endpoint: Endpoint
+    token: str
+    route: Route | None = None
+
+    def url(self, path: str) -> str:
+        """Return the URL to request. Its host is the peer id, so that aiohttp pools connections by peer."""
+        return f"https://{self.endpoint.peer_id}{path}"
+
+
+# aiohttp has no way to pass arguments from a request to its connector.
+current_call: Final[ContextVar[Call]] = ContextVar("current_call")
+
+
+@dataclass
+class _Peer:
+    route: Route | None = None  # The one that last worked.
+    failed_searches: int = 0
+    search_at: float = 0.0  # The loop time before which no search starts.
+
+
+class Dialer:
+    """Use only from the event loop, and `close` it.
+
+    `tls` returns the client's TLS context, `relays` the trackers' URLs, best first, and `own_addresses` this peer's.
+    """
+
+    def __init__(
+        self,
+        tls: Callable[[], ssl.SSLContext],
+        relays: Callable[[], Sequence[str]] = tuple,
+        own_addresses: Callable[[], Iterable[str]] = tuple,
+    ) -> None:
+        self.tls = tls
+        self.rendezvous = RendezvousCaller(tls, own_addresses)
+        # Called when a direct route to a relayed peer was found.
+        self.on_improved: Callable[[], None] = lambda: None
+        self._relays = relays
+        self._resolve_tracker = CachingResolver()
+        self._loop = asyncio.get_running_loop()
+        self._peers: dict[str, _Peer] = {}  # In LRU order.
+        self._searches: dict[str, asyncio.Task[None]] = {}
+        self._connections: WeakKeyDictionary[ResponseHandler, tuple[str, Route]] = WeakKeyDictionary()
+
+    async def close(self) -> None:
+        await cancel_and_wait(*self._searches.values())
+
+    @contextmanager
+    def calling(self, endpoint: Endpoint, token: str) -> Iterator[Call]:
+        """Send the request in the block to `endpoint`. Its session's connector must use `dial`."""
+        call = Call(endpoint, token)
+        self._search_if_due(call)
+        previous = current_call.set(call)
+        try:
+            yield call
+        finally:
+            current_call.reset(previous)
+
+    async def dial(self, _: aiohttp.ClientRequest, handshake: Handshake) -> ResponseHandler:
+        """Connect for the current call. Raises `ConnectionError`, whose message says why each route has failed."""
+        call = current_call.get()
+        peer = self._peer(call.endpoint.peer_id)
+        remembered = peer.route
+        routes = [*_direct_routes(call.endpoint), *self._relayed_routes()]
+        if remembered is not None and remembered.technique:
+            rounds = [[remembered], routes]  # A rendezvous begins at the relay, so it would lose any race.
+        elif remembered is not None and remembered.path is NetworkPath.RELAYED:
+            rounds = [sorted(routes, key=lambda route: route.path is not NetworkPath.RELAYED)]
+        else:
+            rounds = [sorted(routes, key=lambda route: route != remembered)]
+        call.route, handler = await self._connect(call, rounds, handshake, HEAD_START_SECONDS)
+        self._connections[handler] = call.endpoint.peer_id, call.route
+        # A slow connection must not replace a route that was found meanwhile.
+        if peer.route == remembered:
+            self._remember(call.endpoint.peer_id, peer, call.route)
+        self._search_if_due(call)
+        return handler
+
+    def route_of(self, connection: ResponseHandler) -> Route:
+        return self._connections[connection][1]
+
+    def open_paths(self) -> list[tuple[str, NetworkPath]]:
+        """Return the peer id and the path of each open connection."""
+        return [
+            (peer_id, route.path)
+            for handler, (peer_id, route) in self._connections.items()
+            if handler.is_connected()
+        ]
+
+    def has_direct_route(self, peer_id: str) -> bool:
+        peer = self._peers.get(peer_id)
+        return peer is not None and peer.route is not None and peer.route.path is not NetworkPath.RELAYED
+
+    def is_outdated(self, endpoint: Endpoint, route: Route) -> bool:
+        """Return whether the peer has left a route's address, or no longer needs its relay."""
+        if route.path is NetworkPath.RELAYED:
+            return self.has_direct_route(endpoint.peer_id)
+        return route.path is NetworkPath.DIRECT and route.url not in endpoint.addresses
+
+    def forget(self, peer_id: str | None = None) -> None:
+        """Forget what has worked and failed for one peer or for all, because a network has changed."""
+        if peer_id is None:
+            self._peers.clear()
+        else:
+            self._peers.pop(peer_id, None)
+
+    async def test_routes(self, call: Call) -> dict[Route, str | None]:
+        """Try every route at once, and return why each has failed, or None for one that works."""
+
+        async def test(route: Route) -> str | None:
+            try:
+                await self._connect(call, [[route]], partial(self._verify, call), 0)
+            except ConnectionError as error:
+                return str(error).removeprefix(f"{route}: ")
+            return None
+
+        routes = [*_direct_routes(call.endpoint), *_RENDEZVOUS_ROUTES, *self._relayed_routes()]
+        return dict(zip(routes, await asyncio.gather(*map(test, routes)), strict=True))
+
+    def _peer(self, peer_id: str) -> _Peer:
+        peer = self._peers[peer_id] = self._peers.pop(peer_id, None) or _Peer()
+        evict_oldest(self._peers, REMEMBERED_PEERS_MAX)
+        return peer
+
+    def _remember(self, peer_id: str, peer: _Peer, route: Route) -> None:
+        was_relayed = peer.route is not None and peer.route.path is NetworkPath.RELAYED
+        peer.route = route
+        if was_relayed and route.path is not NetworkPath.RELAYED:
+            log.info("peer %s is no longer relayed: %s", peer_id, route)
+            self.on_improved()
+
+    def _relayed_routes(self) -> list[Route]:
+        return [Route(NetworkPath.RELAYED, url) for url in self._relays()[:RELAYS_MAX]]
+
+    # --- Connecting ---
+
+    async def _connect(
+        self,
+        call: Call,
+        rounds: list[list[Route]],
+        handshake: Callable[[socket.socket], Awaitable[T]],
+        head_start_seconds: float,
+    ) -> tuple[Route, T]:
+        """Return the first route that works, and its handshake's result. Raises `ConnectionError`.
+
+        The routes of a round race each other. Only the winner gets a handshake, because that costs CPU time.
+        """
+        failures: dict[Route, str] = {}
+        deadline = self._loop.time() + DIAL_SECONDS
+
+        async def step(route: Route, work: Awaitable[R]) -> tuple[Route, R]:
+            try:
+                async with asyncio.timeout_at(min(deadline, self._loop.time() + STEP_SECONDS)):
+                    return route, await work
+            except (OSError, ValueError) as error:
+                failures[route] = _describe_failure(route, error)
+                raise ConnectionError from None
+
+        async def open_route(route: Route) -> tuple[Route, socket.socket]:
+            return await step(route, self._open(call, route))
+
+        for routes in rounds:
+            while attempts := [partial(open_route, route) for route in routes if route not in failures]:
+                with suppress(ConnectionError):
+                    winner, opened = await race(attempts, head_start_seconds, lambda loser: loser[1].close())
+                    return await step(winner, handshake(opened))
+        raise ConnectionError(_summarize(failures))
+
+    async def _open(self, call: Call, route: Route) -> socket.socket:
+        if route.technique is None:
+            resolve = self._resolve_tracker if route.path is NetworkPath.RELAYED else resolve_untrusted
+            return await open_socket(*host_and_port(route.url), resolve)
+        relays = [partial(self._open, call, relayed) for relayed in self._relayed_routes()]
+        if not relays:
+            raise ConnectionError("no tracker has a relay")
+        relay = await race(relays, HEAD_START_SECONDS, socket.socket.close)
+        return await self.rendezvous.meet(relay, call.endpoint.peer_id, call.token, route.technique)
+
+    async def _verify(self, call: Call, opened: socket.socket) -> None:
+        """Check that a socket leads to the peer, and close it."""
+        transport, _ = await self._loop.create_connection(
+            asyncio.Protocol, sock=opened, ssl=self.tls(), server_hostname=call.endpoint.peer_id
+        )
+        abort(transport)
+
+    # --- Leaving the relay ---
+
+    def _search_if_due(self, call: Call) -> None:
+        peer_id = call.endpoint.peer_id
+        peer = self._peers.get(peer_id)
+        if peer is None or peer.route is None or peer.route.path is not NetworkPath.RELAYED:
+            return
+        if (
+            self._loop.time() >= peer.search_at
+            and peer_id not in self._searches
+            and len(self._searches) < SEARCHES_MAX
+        ):
+            self._searches[peer_id] = asyncio.create_task(self._search(call, peer))
+            self._searches[peer_id].add_done_callback(lambda _: self._searches.pop(peer_id))
+
+    async def _search(self, call: Call, peer: _Peer) -> None:
+        routes = [*_direct_routes(call.endpoint), *_RENDEZVOUS_ROUTES]
+        try:
+            route, _ = await self._connect(
+                call, [routes], partial(self._verify, call), SEARCH_HEAD_START_SECONDS
+            )
+        except ConnectionError as error:
+            peer.failed_searches += 1
+            log.info("peer %s stays relayed: %s", call.endpoint.peer_id, error)
+        else:
+            peer.failed_searches = 0
+            self._remember(call.endpoint.peer_id, peer, route)
+        # The pause after a success keeps an unreliable route from causing a search for every request.
+        pause_seconds = backoff_seconds(
+            peer.failed_searches + 1, SEARCH_RETRY_SECONDS, SEARCH_RETRY_SECONDS_MAX
+        )
+        peer.search_at = self._loop.time() + pause_seconds
+
+
+_RENDEZVOUS_ROUTES: Final = [Route(technique.path, technique=technique) for technique in Technique]
+
+
+def _direct_routes(endpoint: Endpoint) -> list[Route]:
+    return [Route(NetworkPath.DIRECT, address) for address in endpoint.addresses]
+
+
+def _describe_failure(route: Route, error: Exception) -> str:
+    if route.path is NetworkPath.RELAYED and isinstance(error, ConnectionResetError):
+        return "it is not connected to a tracker"
+    if route.path is NetworkPath.RELAYED and isinstance(error, TimeoutError | ConnectionRefusedError):
+        return "either the peer or the tracker does not answer"
+    if route.technique and isinstance(error, TimeoutError | ConnectionRefusedError):
+        return "the connection did not get through"
+    return describe_connection_failure(error)
+
+
+def _summarize(failures: dict[Route, str]) -> str:
+    """List the failures, but only the first of the relays, which usually fail alike."""
+    relayed = [route for route in failures if route.path is NetworkPath.RELAYED]
+    shown = [route for route in failures if route not in relayed] + relayed[:1]
+    return "; ".join(f"{route}: {failures[route]}" for route in shown) or "its address is not known"
