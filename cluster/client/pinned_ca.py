@@ -18,11 +18,14 @@ from cluster.api.invite_links import InviteLink, ca_pin_from_pem
 from cluster.api.network.lifo_connector import LifoConnector, url_dialer
 from cluster.api.network.resolver import CachingResolver
 from cluster.api.tasks import cancel_and_wait
+from cluster.client.diagnosis import check_tracker, describe_failure
 from cluster.client.errors import Unavailable
 from cluster.client.http_exchange import exact_timeout
+from trimaran.hints import command_line
 
 RESPONSE_BYTES_MAX = 64 << 10
 SECONDS_MAX = 10.0
+DIAGNOSIS_SECONDS = 2.0
 
 
 class WrongClusterError(Exception):
@@ -66,9 +69,12 @@ async def fetch_ca(link: InviteLink) -> bytes:
     except (aiohttp.ClientSSLError, aiohttp.ServerDisconnectedError, aiohttp.ClientResponseError) as error:
         raise WrongClusterError from error
     except (aiohttp.ClientError, TimeoutError, OSError) as error:
+        check = await check_tracker(link.tracker, None, DIAGNOSIS_SECONDS)
+        cause = "Try again." if check.is_reachable else describe_failure(check)
+        override = command_line("join", trackers="HOST:PORT")
         raise Unavailable(
             f"{link.tracker} does not answer",
-            hint="Are you in the same network as the person who sent the link?",
+            hint=f"{cause} If you know another address of the tracker: {override}",
         ) from error
     if response.status == 429 or response.status >= 500:
         raise Unavailable(f"{link.tracker} is busy or not ready", hint="Try again in a minute.")

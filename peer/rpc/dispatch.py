@@ -29,6 +29,7 @@ from peer.rpc.admin import (  # noqa: F401 - importing a module registers its ha
     join,
     lost_devices,
     members,
+    netcheck,
     redundancy,
     replication,
 )

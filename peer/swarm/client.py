@@ -80,8 +80,6 @@ class PeerClient:
             timeout=aiohttp.ClientTimeout(total=None),
             skip_auto_headers=("Accept", "Accept-Encoding", "Content-Type", "User-Agent"),
         )
-        # aiohttp would repeat an aborted GET request. It has no public setting for that.
-        self._http._retry_connection = False
 
     def abort_connections(self, peer_id: str | None = None) -> None:
         """Abort the connections to one peer or to all, and forget which routes worked. Open requests fail."""

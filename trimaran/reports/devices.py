@@ -5,6 +5,8 @@ Field names are public: they appear in `--json` and in the web UI's responses.
 
 from __future__ import annotations
 
+from typing import Literal
+
 from trimaran.structs import FrozenStruct
 
 from .common import JoinRole, NetworkPath, Role
@@ -107,6 +109,24 @@ class ConnectedPeer(FrozenStruct):
     peer_id: str
     user: str  # Empty if it is unknown.
     path: NetworkPath
+
+
+class NetworkStep(FrozenStruct):
+    """The result of one step of `netcheck`."""
+
+    name: str
+    is_ok: bool
+    detail: str = ""
+    hint: str = ""  # What to do about a failure, in whole sentences.
+
+
+class NetworkCheck(FrozenStruct):
+    """The steps towards one tracker, up to the first failure, or all routes to one peer."""
+
+    kind: Literal["tracker", "peer"]
+    target: str  # A tracker's URL, or USER/PEER_ID with an abbreviated id.
+    is_reachable: bool
+    steps: list[NetworkStep]
 
 
 class Status(FrozenStruct):

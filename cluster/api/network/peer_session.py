@@ -18,7 +18,7 @@ def peer_session(connector: LifoConnector | None = None, **options: Any) -> aioh
     The buffers are small, because a hostile peer can fill those of hundreds of connections. `options` are passed
     to `aiohttp.ClientSession`.
     """
-    return aiohttp.ClientSession(
+    session = aiohttp.ClientSession(
         connector=connector or SingleUseConnector(url_dialer(resolve_untrusted)),
         cookie_jar=aiohttp.DummyCookieJar(),
         auto_decompress=False,
@@ -27,6 +27,9 @@ def peer_session(connector: LifoConnector | None = None, **options: Any) -> aioh
         read_bufsize=64 << 10,
         **options,
     )
+    # aiohttp would repeat an aborted GET request. It has no public setting for that.
+    session._retry_connection = False
+    return session
 
 
 class SingleUseConnector(LifoConnector):

@@ -1,0 +1,100 @@
+"""The `netcheck` RPC handler, and its summary for `status`."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+from cluster.api import types as t
+from cluster.api.network.own_addresses import local_ip_addresses
+from cluster.client.diagnosis import describe_failure
+from peer.errors import translated_errors
+from peer.home.home import load_cluster
+from peer.rpc.host import Host, handles
+from peer.session.engine import Engine
+from peer.swarm.dialer import Call, Endpoint
+from state_machine.schema.names import is_key_user
+from trimaran.client import Client
+from trimaran.errors import NotFoundError
+from trimaran.formatting import format_names
+from trimaran.hints import command_line
+from trimaran.home import has_tracker
+from trimaran.reports import NetworkCheck, NetworkStep
+
+STEP_SECONDS: Final = 5.0
+STATUS_STEP_SECONDS: Final = 2.0
+DEVICES_MAX: Final = 8  # An access key can have thousands.
+
+
+@handles(Client.netcheck)
+async def netcheck(host: Host, peer: str) -> list[NetworkCheck]:
+    with translated_errors():
+        async with host.trackers() as client:
+            checks = await client.diagnose(STEP_SECONDS)
+    if peer:
+        engine = await host.engine()
+        checks += await asyncio.gather(*(_check_peer(engine, *found) for found in _find_peers(engine, peer)))
+    return checks
+
+
+def _find_peers(engine: Engine, name: str) -> list[tuple[str, t.SwarmPeer]]:
+    """Return the devices that a user name or the start of a peer id selects, each with a common group."""
+    known = {peer.peer_id: (group, peer) for group, peer in engine.agent.cache.group_peers()}
+    known.pop(engine.peer_id, None)
+    found = [(group, peer) for group, peer in known.values() if peer.user == name] or [
+        (group, peer) for group, peer in known.values() if peer.peer_id.startswith(name.rpartition("/")[2])
+    ]
+    if not found:
+        users = format_names(sorted({peer.user for _, peer in known.values()}), shown=20)
+        raise NotFoundError(
+            f"This device knows no other device of {name}.",
+            code="not-found",
+            hint=f"It learns of devices when they offer files. It knows those of: {users or 'nobody yet'}",
+        )
+    return found[:DEVICES_MAX]
+
+
+async def _check_peer(engine: Engine, group: str, peer: t.SwarmPeer) -> NetworkCheck:
+    call = Call(Endpoint(peer.peer_id, tuple(peer.addresses)), engine.agent.credentials.token(group) or "")
+    steps = [
+        NetworkStep(
+            name=route.path.value,
+            is_ok=failure is None,
+            detail=f"{route}: {failure}" if failure else str(route),
+        )
+        for route, failure in (await engine.dialer.test_routes(call)).items()
+    ]
+    return NetworkCheck(
+        kind="peer",
+        target=f"{peer.user}/{peer.peer_id[:12]}",
+        is_reachable=any(step.is_ok for step in steps),
+        steps=steps,
+    )
+
+
+async def explain_outage(host: Host, user: str) -> str:
+    """Say why no tracker has responded and what to do, in whole sentences."""
+    home = host.options.home_folder
+    async with host.trackers() as client:
+        checks = await client.diagnose(STATUS_STEP_SECONDS)
+    if any(check.is_reachable for check in checks):
+        return "A tracker accepts connections, but has not responded in time."
+    # Old addresses fail early, so the attempt that got furthest says the most.
+    furthest = max(checks, key=lambda check: sum(step.is_ok for step in check.steps))
+    cause = describe_failure(furthest)
+    if any(step.name not in ("name", "TCP") for step in furthest.steps):
+        return cause
+    if has_tracker(home):
+        return f"Start this device's tracker: {command_line('start')}"
+    if not await asyncio.to_thread(local_ip_addresses):
+        return cause
+    if is_key_user(user):
+        return f"{cause} If the trackers have moved, set TRIMARAN_TRACKERS."
+    if (cluster := load_cluster(home)) is not None and cluster.is_in_a_home:
+        return (
+            "The tracker runs on a member's device, which may be offline or in another network. "
+            f"{cause} If it has a new address, ask its owner for a new invite and run: {command_line('join')}"
+        )
+    return (
+        f"{cause} If the trackers have moved, ask an admin for a new invite and run: {command_line('join')}"
+    )
