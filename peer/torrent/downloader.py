@@ -31,6 +31,7 @@ import libtorrent
 import msgspec
 
 from cluster.api.durable_files import sync_data, sync_folder
+from cluster.api.network.proxy import proxy_for
 from peer.errors import translate_system_error
 from peer.paths import staging_name
 from peer.storage.atomic import Tree, remove_tree, rename_new
@@ -64,6 +65,20 @@ _STATES: Final = libtorrent.torrent_status.states
 _CHECKING: Final = (_STATES.checking_files, _STATES.checking_resume_data, _STATES.queued_for_checking)
 
 
+def _proxy_settings() -> dict[str, Any]:
+    """Return libtorrent's settings for the proxy. It cannot exempt single hosts. Raises OSError."""
+    if (proxy := proxy_for("")) is None:
+        return {}
+    kind = f"{proxy.scheme}_pw" if proxy.user else proxy.scheme
+    return {
+        "proxy_type": int(getattr(libtorrent.proxy_type_t, kind)),
+        "proxy_hostname": proxy.host,
+        "proxy_port": proxy.port,
+        "proxy_username": proxy.user or "",
+        "proxy_password": proxy.password or "",
+    }
+
+
 class Stopped(Exception):
     """The parent process exited or cancelled the download."""
 
@@ -89,6 +104,7 @@ class Downloader:
         self._staging = self._folder / staging_name(self._info_hash)
         self._session = libtorrent.session(
             SETTINGS
+            | _proxy_settings()
             | {
                 "listen_interfaces": "0.0.0.0:0,[::]:0",
                 "download_rate_limit": request.down_bytes_per_second,

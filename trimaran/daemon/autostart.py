@@ -19,13 +19,14 @@ from pathlib import Path
 # installed modules.
 _PROGRAM = ("-E", "-P", "-m", "trimaran")
 _ARGUMENTS = (*_PROGRAM, "start", "--foreground")
+_PROXY_VARIABLES = ("HTTPS_PROXY", "ALL_PROXY", "NO_PROXY")
 _UNIT = """\
 [Unit]
 Description=Trimaran daemon of {home}
 
 [Service]
 ExecStart={python} {arguments}
-Environment="TRIMARAN_HOME={home}"
+Environment={variables}
 Restart=on-failure
 RestartSec=2s
 # Another foreground daemon is running.
@@ -49,18 +50,27 @@ def enable_autostart(home: Path) -> Path:
     """Install and enable the service for this home's daemon, and return the path of the service file."""
     file = _service_file(home)
     file.parent.mkdir(parents=True, exist_ok=True)
+    # A service does not get the variables of the user's shell, and a proxy's URL may contain a password.
+    variables = {"TRIMARAN_HOME": str(home)}
+    variables |= {name: value for name, value in os.environ.items() if name.upper() in _PROXY_VARIABLES}
+    file.unlink(missing_ok=True)
+    file.touch(mode=0o600)
     if sys.platform == "darwin":
         agent = {
             "Label": file.stem,
             "ProgramArguments": [sys.executable, *_ARGUMENTS],
-            "EnvironmentVariables": {"TRIMARAN_HOME": str(home)},
+            "EnvironmentVariables": variables,
             "RunAtLoad": True,
         }
         file.write_bytes(plistlib.dumps(agent))
         return file
     home_text, python = (_escaped(text) for text in (str(home), sys.executable))
+    assignments = " ".join(f'"{name}={_escaped(value)}"' for name, value in variables.items())
     file.write_text(
-        _UNIT.format(home=home_text, python=f'"{python}"', arguments=" ".join(_ARGUMENTS)), encoding="utf-8"
+        _UNIT.format(
+            home=home_text, variables=assignments, python=f'"{python}"', arguments=" ".join(_ARGUMENTS)
+        ),
+        encoding="utf-8",
     )
     link = _enable_link(file)  # `systemctl --user enable` creates the same link.
     link.parent.mkdir(exist_ok=True)
