@@ -83,6 +83,7 @@ class PeerSettings(FrozenStruct):
     memory_bytes: int = 128 << 20
     compress: Compress = "auto"
     map_port: bool = False  # Whether to ask the router for a port mapping.
+    lan_discovery: bool = True
     public_links: PublicLinkAddress = PublicLinkAddress()
     downloads_max: int = 8  # The download slots that commands, sync and replicas each have.
     timings: Timings = field(default_factory=lambda: DEFAULT_TIMINGS)
@@ -118,6 +119,7 @@ def peer_settings(options: HomeOptions) -> PeerSettings:
         history_bytes=values["history_size"],
         compress=values["compress"],
         map_port=values["map_port"],
+        lan_discovery=values["lan_discovery"],
         public_links=PublicLinkAddress(
             listen=values["link_listen"],
             url=next(iter(values["link_url"]), ""),

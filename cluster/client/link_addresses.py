@@ -11,21 +11,28 @@ from collections.abc import Iterable
 from typing import Final
 
 from cluster.api.invite_links import ADDRESSES_MAX, InviteLink, LinkType, ca_pin_from_pem, new_secret
-from cluster.api.network.addresses import is_loopback_url
+from cluster.api.network.addresses import is_loopback_url, is_private_url
 from cluster.api.types import StatusResponse
 from cluster.client.client import TrackerClient
+from trimaran.hints import command_line
 
 RESPONSE_SECONDS_MAX: Final = 3.0
 
 
 def reachability_warning(link: InviteLink) -> str | None:
-    """Return a warning if other devices cannot reach the cluster with this link."""
-    if not is_loopback_url(link.tracker):
-        return None
-    return (
-        "This works only on this device, because the tracker has no network address. "
-        "For other devices, connect to a network and create it again."
-    )
+    """Return a warning if a link works only on this device, or only in this network."""
+    if is_loopback_url(link.tracker):
+        return (
+            "This works only on this device, because the tracker has no network address. "
+            "For other devices, connect to a network and create it again."
+        )
+    if all(map(is_private_url, (link.tracker, *link.other_trackers))):
+        return (
+            f"This works only in the tracker's network, because its address is private ({link.tracker}). For other "
+            f"networks, its owner can run `{command_line('start', map_port=True)}`, or forward its port and run "
+            f"`{command_line('start', advertise='PUBLIC_HOST:PORT')}`. Then create it again."
+        )
+    return None
 
 
 async def new_invite_link(trackers: TrackerClient, link_type: LinkType, subject: str = "") -> InviteLink:

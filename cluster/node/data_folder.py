@@ -17,7 +17,8 @@
 An embedded tracker (one that the daemon runs inside a user's home) also has:
 
     owner.json      the user who owns the tracker
-    outside.txt     the external URL of the router's port mapping; empty if the router provided none
+    outside.txt     the URL that the owner advertises or the router has mapped; empty if the router provided none
+    lan-discovery   marks that the node may use multicast DNS
     reached         an empty file whose mtime is the time of the last request from a member
     device.txt      the id of the device on which the tracker last started
     new-device      marks that the folder came from another device, and no member has connected since
@@ -61,6 +62,7 @@ class DataFolder:
         self.last_contact_file = path / "reached"
         self.device = path / "device.txt"
         self.new_device_marker = path / "new-device"
+        self.lan_discovery_marker = path / "lan-discovery"
         self.ca = path / "ca.pem"
         self.ca_key = path / "ca" / "ca.key"
         self.certificate = path / "tls" / "node.pem"

@@ -79,6 +79,10 @@ class NodeAuthority:
     def sign(self, purpose: signatures.Purpose, statement: str) -> str:
         return signatures.sign(self._tls_key, purpose, statement)
 
+    def own_keys(self) -> list[str]:
+        """Return the fingerprint of this node's key."""
+        return [certificates.key_fingerprint(self._tls_key.public_key())]
+
     def new_cas(self) -> list[str]:
         """Return the key fingerprint of each CA that a rotation has created, newest first.
 

@@ -40,6 +40,7 @@ from cluster.node.config import HostPort, NodeConfig, load_config, raft_settings
 from cluster.node.data_folder import ClusterIdentity, DataFolder, load_tracker_owner
 from cluster.node.errors import ConfigError, NodeConflictError, NodeError, StorageError
 from cluster.node.join import NodeAdmission, NodeAuthority
+from cluster.node.lan_discovery import LanDiscovery
 from cluster.node.metrics import FolderMetrics
 from cluster.node.operators import OperatorsCheck
 from cluster.node.process import (
@@ -114,7 +115,7 @@ async def open_node(config: NodeConfig, on_fatal: Callable[[str], None]) -> Asyn
     cluster = ClusterIdentity.load(folder)
     credentials = _Credentials.load(config)
     machine = StateMachine()
-    consensus: Consensus = open_raft_node(
+    consensus = open_raft_node(
         raft_settings(
             config,
             cluster.cluster_id,
@@ -187,6 +188,9 @@ async def open_node(config: NodeConfig, on_fatal: Callable[[str], None]) -> Asyn
             await moves.refresh_addresses()
             config = moves.config
             background_tasks.append(asyncio.create_task(moves.monitor_addresses()))
+            if folder.lan_discovery_marker.exists():
+                discovery = LanDiscovery(config, consensus, authority.own_keys, consensus.redirect)
+                background_tasks.append(asyncio.create_task(discovery.run()))
         background_tasks += [asyncio.create_task(check.run()) for check in (renewal, operators)]
         background_tasks.append(asyncio.create_task(_propose_addresses(credentials.node, moves, consensus)))
         site = LimitedSite(runner, listener, credentials.https, service)

@@ -112,6 +112,10 @@ class RaftNode:
             raise
         core.begin()
 
+    def redirect(self, node_id: str, address: str | None) -> None:
+        """Dial a member at another HOST:PORT, or again at its usual one. Open connections and the key check stay."""
+        self.core.membership.connections.redirect(node_id, address)
+
     async def stop(self) -> None:
         core, environment = self._core, self._environment
         if core is None or environment is None:

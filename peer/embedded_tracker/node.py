@@ -17,6 +17,7 @@ from contextlib import asynccontextmanager, nullcontext, suppress
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
+from typing import NamedTuple
 
 import msgspec
 
@@ -25,6 +26,7 @@ from cluster.api.device import device_name, machine_id
 from cluster.api.durable_files import write_durably
 from cluster.api.invite_links import InviteLink, hash_secret
 from cluster.api.logins import Login, verify_login
+from cluster.api.network.addresses import host_and_port, is_loopback, join_host_port
 from cluster.api.network.own_addresses import LOOPBACK, local_ip_addresses
 from cluster.api.network.ports import free_port
 from cluster.api.tasks import cancel_and_wait
@@ -150,7 +152,7 @@ def tracker_node_id(home: Path) -> str | None:
 
 
 def tracker_external_url(home: Path) -> str | None:
-    """Return the URL that the router forwards to the home's tracker, or None."""
+    """Return the advertised or mapped URL of the home's tracker, or None."""
     return DataFolder(tracker_folder(home)).external_url() or None
 
 
@@ -247,16 +249,42 @@ async def _start(home: Path) -> LocalCluster:
     return cluster
 
 
+class TrackerNetwork(NamedTuple):
+    """The home's settings that say how members find its tracker."""
+
+    map_port: bool
+    advertise: tuple[str, ...]
+    lan_discovery: bool
+
+
+def _write_network_files(home: Path, network: TrackerNetwork) -> None:
+    """Pass the settings on to the node. The device's first advertised host is also the tracker's, with its own port."""
+    config = load_config(tracker_folder(home))
+    folder = config.folder
+    hosts = [host for host, _ in map(host_and_port, network.advertise) if not is_loopback(host)]
+    if hosts:
+        url = f"https://{join_host_port(hosts[0], config.http_listen.port)}"
+        write_durably(folder.external_url_file, url.encode())
+    else:
+        folder.external_url_file.unlink(missing_ok=True)
+    if network.lan_discovery:
+        folder.lan_discovery_marker.touch()
+    else:
+        folder.lan_discovery_marker.unlink(missing_ok=True)
+
+
 @asynccontextmanager
-async def running_tracker(home: Path, tasks: Supervisor, *, map_port: bool) -> AsyncIterator[None]:
+async def running_tracker(home: Path, tasks: Supervisor, network: TrackerNetwork) -> AsyncIterator[None]:
     """Run the home's tracker, if it has one, inside the `async with` block."""
     await disable_if_running_elsewhere(home)
     if not has_tracker(home):
         yield
         return
-    # A killed daemon leaves this file behind.
-    DataFolder(tracker_folder(home)).external_url_file.unlink(missing_ok=True)
-    async with _forwarded_port(home, tasks) if map_port else nullcontext(), _supervised_tracker(home, tasks):
+    _write_network_files(home, network)
+    async with (
+        _forwarded_port(home, tasks) if network.map_port else nullcontext(),
+        _supervised_tracker(home, tasks),
+    ):
         yield
 
 
@@ -265,7 +293,11 @@ async def _forwarded_port(home: Path, tasks: Supervisor) -> AsyncIterator[None]:
     """Keep a port mapping to the home's tracker on the router, and give the tracker its external address."""
     config = load_config(tracker_folder(home))
 
+    is_advertised = config.folder.external_url() is not None
+
     def note(address: str) -> None:
+        if is_advertised:  # A dynamic DNS name outlasts the router's current address.
+            return
         url = f"https://{address}" if address else ""  # An empty file records that there is no mapping.
         with suppress(OSError):  # If the disk is full, the next renewal tries again.
             if url != config.folder.external_url():

@@ -16,13 +16,13 @@ from zeroconf import Error, ServiceStateChange
 from zeroconf.asyncio import AsyncServiceBrowser, AsyncServiceInfo, AsyncZeroconf
 
 from cluster.api.network.addresses import host_and_port
+from cluster.api.network.lan import SERVICE
 from peer.send_links.keys import SendLinkKeys
 from peer.send_links.peer_search import Found
 from peer.tracker.local_addresses import LocalAddresses, peer_url
 
 log = logging.getLogger("trimaran.peer.lan")
 
-SERVICE: Final = "_trimaran._tcp.local."
 POLL_SECONDS: Final = 0.5
 RETRY_SECONDS: Final = 10.0
 ANSWER_MS: Final = 1000

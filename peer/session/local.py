@@ -182,7 +182,12 @@ class LocalSession(AccountSession):
         if self._user_client is None or self._settings.ca is None:
             return
         search = TrackerSearch(
-            self._user_client, engine.agent, self.identity, self._home.folder, self._settings.ca
+            self._user_client,
+            engine.agent,
+            self.identity,
+            self._home.folder,
+            self._settings.ca,
+            self.settings.lan_discovery,
         )
         engine.server.routes_without_token["GET", TRACKERS_PATH] = search.handle_get
         engine.server.routes_without_token["PUT", TRACKERS_PATH] = search.receive_addresses

@@ -1,6 +1,6 @@
 """Finds an embedded tracker again after its IP address has changed.
 
-Addresses from the tracker or from other peers are only hints; see docs/decisions/relay-and-roaming.md.
+Addresses from the tracker, from other peers or from the local network are only hints; see docs/decisions/relay-and-roaming.md.
 """
 
 from __future__ import annotations
@@ -12,11 +12,13 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
+from urllib.parse import urlsplit
 
 import msgspec
 from aiohttp import web
 
 from cluster.api import certificates
+from cluster.api.network.lan import find_nodes
 from cluster.client.address_updates import URLS_MAX, TrackerUrls, call_daemon, fetch_node_status, read_urls
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
@@ -40,6 +42,7 @@ class TrackerSearch:
     _identity: Identity
     _home: Path
     _ca: Path
+    _searches_lan: bool
 
     async def _cluster(self) -> HomeCluster:
         return await asyncio.to_thread(load_cluster, self._home) or HomeCluster(user="", trackers=())
@@ -53,7 +56,7 @@ class TrackerSearch:
         return status is not None
 
     async def run(self) -> None:
-        """While the trackers are unreachable, periodically ask a random sample of cached peers."""
+        """While the trackers are unreachable, periodically ask a random sample of cached peers, and the local network."""
         while True:
             await asyncio.sleep(ASK_SECONDS * random.uniform(0.7, 1.3))  # noqa: S311 - jitter
             if self._agent.trackers_unreachable and (await self._cluster()).is_in_a_home:
@@ -61,10 +64,21 @@ class TrackerSearch:
                     {peer.peer_id: peer.addresses for _, peer in self._agent.cache.group_peers()}.items()
                 )
                 asked = random.sample(peers, min(len(peers), ASKED_PER_ROUND_MAX))
-                await asyncio.gather(*(self._ask(*peer) for peer in asked))
+                await asyncio.gather(self._search_lan(), *(self._ask(*peer) for peer in asked))
+
+    async def _search_lan(self) -> None:
+        if not self._searches_lan:
+            return
+        found = await find_nodes((await self._cluster()).node_keys)
+        ports = {urlsplit(url).port or 443 for url in self._client.trackers}
+        await self._try_new(
+            [f"https://{host}:{port}" for hosts in found.values() for host in hosts for port in ports]
+        )
 
     async def _ask(self, peer_id: str, addresses: list[str]) -> None:
-        urls = await call_daemon(self._identity.client_context(), peer_id, addresses) or []
+        await self._try_new(await call_daemon(self._identity.client_context(), peer_id, addresses) or [])
+
+    async def _try_new(self, urls: list[str]) -> None:
         if new := [url for url in urls if url not in self._client.trackers]:
             await self._verify_and_adopt(new)
 

@@ -55,7 +55,8 @@ def start(
     Args:
         foreground: Run the daemon in this process until Ctrl-C, for containers and services.
         listen: Listen for peer connections on this address.
-        advertise: The addresses at which other peers can reach this device.
+        advertise: The addresses at which other peers can reach this device. Invites then name the first host too,
+            with the port of this home's tracker.
         at_login: Also start the daemon at each login.
     """
     out = common.output
@@ -123,7 +124,7 @@ def _started_lines(report: StartResult, router_log: Path | None) -> list[str]:
     if report.has_tracker:
         lines.append("It also runs the tracker, which other peers need to find your files.")
         if report.outside_url is not None:
-            lines.append(f"Everyone on the internet can reach the tracker at {report.outside_url}.")
+            lines.append(f"New invites tell members to reach the tracker at {report.outside_url}.")
         elif router_log is not None:
             lines.append(
                 f"The router forwards no port, so the tracker is reachable only on the local network. The reason is in {router_log}"

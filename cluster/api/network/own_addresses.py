@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Iterable
-from ipaddress import IPv4Address
+from ipaddress import IPv4Address, IPv4Interface
 from typing import Final
 
 import ifaddr
@@ -24,14 +24,26 @@ def local_ip_addresses(towards: Iterable[str] = ()) -> list[str]:
     then the addresses of other interfaces. The list is empty if the device has no network.
     """
     routed = [source_address_for(host) for host in (*towards, DEFAULT_ROUTE_PROBES[0])]
-    assigned = [
-        address.ip
+    assigned = [str(interface.ip) for interface in _interfaces()]
+    hosts = map(IPv4Address, dict.fromkeys([*routed, *assigned]))
+    return [str(host) for host in hosts if not host.is_loopback and not host.is_link_local][:HOSTS_MAX]
+
+
+def is_in_local_subnet(host: str) -> bool:
+    """Return whether an IPv4 address is on the link of one of this device's interfaces, except for loopback."""
+    address = IPv4Address(host)
+    return not (address.is_loopback or address.is_link_local) and any(
+        address in interface.network for interface in _interfaces()
+    )
+
+
+def _interfaces() -> list[IPv4Interface]:
+    return [
+        IPv4Interface((address.ip, address.network_prefix))
         for adapter in ifaddr.get_adapters()
         for address in adapter.ips
         if isinstance(address.ip, str) and not adapter.name.startswith(_VIRTUAL_INTERFACES)
     ]
-    hosts = map(IPv4Address, dict.fromkeys([*routed, *assigned]))
-    return [str(host) for host in hosts if not host.is_loopback and not host.is_link_local][:HOSTS_MAX]
 
 
 def source_address_for(target: str, family: socket.AddressFamily = socket.AF_INET) -> str:

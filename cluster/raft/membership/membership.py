@@ -41,7 +41,7 @@ class Membership:
         """
         self._state = state
         self._on_removed = on_removed
-        self._connections = MemberConnections(connections, self._state)
+        self.connections = MemberConnections(connections, self._state)
         self._configurations = [_Logged(index, configuration)]  # Oldest first, and never empty.
         self._introduced: _Logged | None = None  # The newest configuration announced by another member.
         # Removed nodes that have been notified under the current leader.
@@ -101,7 +101,7 @@ class Membership:
             known = members.find(node.node_id)
             if known is not None and known.key_fingerprint == node.key_fingerprint:
                 members = members.with_address(node)
-        self._connections.update(members)
+        self.connections.update(members)
 
     def introduction(
         self, cluster_version: int, wall_ms: int, incarnation: int, *, has_clone: bool

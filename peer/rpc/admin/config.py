@@ -56,6 +56,8 @@ async def _change(host: Host, changes: dict[str, str]) -> None:
         # The `CLUSTER_KEYS` (trackers and ca) are also fields of the options, which an override alone
         # does not update. `reloaded` recomputes those fields.
         await host.reconfigure(options.reloaded() if changes.keys() & CLUSTER_KEYS else options)
+        if host.is_persistent:
+            await host.run_tracker()
     await save(host, changes)
 
 

@@ -25,6 +25,7 @@ from cluster.api.logins import new_login
 from cluster.api.types import GroupEntryResponse
 from cluster.client.errors import ApiProblem, TrackerError
 from cluster.client.pinned_ca import WrongClusterError, fetch_ca, first_reachable_url
+from cluster.client.tracker_pool import tracker_url
 from cluster.node.errors import ConfigError
 from peer.embedded_tracker.node import join_as_tracker
 from peer.errors import translate_tracker_error
@@ -64,6 +65,13 @@ async def redeem_invite(
     `ConfigError`.
     """
     home = options.home_folder
+    if options.tracker_urls and options.ca_file is None and saved_login(home) is None:
+        # The recipient knows better addresses than the invite, whose pin still identifies the cluster.
+        first, *others = map(tracker_url, options.tracker_urls)
+        link, options = (
+            link._replace(tracker=first, other_trackers=tuple(others)),
+            replace(options, trackers=""),
+        )
     link = link._replace(tracker=await first_reachable_url(link))
     with _staging_folder(home / f"joining-{link.pin}") as staging:
         candidate = await _with_cluster_of(options, link, staging)
