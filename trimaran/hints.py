@@ -81,3 +81,10 @@ DEVICE_INVITE_HINT: Final = (
 )
 """Explains how to get a device invite. It follows a sentence that mentions the invite."""
 NEW_KEY = "Ask an admin of the group for a new key, and put it into TRIMARAN_KEY."
+
+
+LAPTOP_TRACKER_ADVICE = (
+    f"Sync pauses while this device is off. To avoid that, run `{command_line('invite create', tracker=True)}`, and "
+    f"then `{command_line('cluster take-over')}` on a device that stays on. Within one network, trackers on three "
+    "laptops work too."
+)

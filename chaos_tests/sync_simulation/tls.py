@@ -53,6 +53,7 @@ class Authority:
 
     ca_pem = ""
     names = ()
+    handover = ""
     position_key = b"simulation"
 
     def new_cas(self) -> list[str]:

@@ -20,6 +20,7 @@ import msgspec
 from cluster.api.decoding import DECODE_ERRORS
 from cluster.api.network.addresses import host_and_port
 from cluster.api.network.peer_session import peer_session
+from cluster.api.signatures import signer_of
 from cluster.api.types import Status, StatusResponse
 from cluster.client.http_exchange import Exchange, Succeeded, encode_request, exact_timeout
 from cluster.client.latest_position import LatestPosition
@@ -35,6 +36,7 @@ PEER_SECONDS_MAX: Final = 12.0
 
 class TrackerUrls(msgspec.Struct, frozen=True):
     trackers: Annotated[list[str], msgspec.Meta(max_length=URLS_MAX)]
+    handover: str = ""  # In a node's update, as in its status.
 
 
 async def call_daemon(
@@ -65,27 +67,51 @@ async def call_daemon(
                     ) as response:
                         if response.status != 200:
                             return None
-                        return await read_urls(response.content, response.content_length)
+                        return (await read_urls(response.content, response.content_length)).trackers
     return None
 
 
-async def read_urls(content: aiohttp.StreamReader, size_bytes: int | None) -> list[str]:
+async def read_urls(content: aiohttp.StreamReader, size_bytes: int | None) -> TrackerUrls:
     """Read a `TrackerUrls` body. Raises ValueError if the body is too large or contains an invalid address."""
     if size_bytes is None or size_bytes > BODY_BYTES_MAX:
         raise ValueError("the list of trackers is too long, or has no length")
     try:
-        urls = msgspec.json.decode(await content.readexactly(size_bytes), type=TrackerUrls).trackers
+        body = msgspec.json.decode(await content.readexactly(size_bytes), type=TrackerUrls)
     except (*DECODE_ERRORS, asyncio.IncompleteReadError) as error:
         raise ValueError("invalid list of trackers") from error
-    for url in urls:
+    for url in body.trackers:
         host_and_port(url)
-    return urls
+    return body
+
+
+def is_successor(key: str, handover: str, node_keys: Collection[str]) -> bool:
+    """Return whether one of the nodes with `node_keys` has handed over to the node with the fingerprint `key`."""
+    return signer_of(handover, "handover", key) in node_keys
 
 
 async def fetch_node_status(
-    urls: Iterable[str], ca: Path, node_keys: Collection[str]
+    urls: Collection[str], ca: Path, node_keys: Collection[str]
 ) -> StatusResponse | None:
-    """Query all URLs, and return the status from a node whose key fingerprint is in `node_keys`, or None."""
+    """Query all URLs, and return the status from a node with one of these keys or from its successor, or None."""
+    statuses = await _fetch_statuses(urls, ca, node_keys)
+    if not statuses:
+        # A removed node can answer too, so these responses count only for their signatures.
+        successors = [
+            key
+            for status in await _fetch_statuses(urls, ca, None)
+            if is_successor(key := _key_of_sender(status), status.handover, node_keys)
+        ]
+        statuses = await _fetch_statuses(urls, ca, successors) if successors else []
+    return next(iter(statuses), None)
+
+
+def _key_of_sender(status: StatusResponse) -> str:
+    return next((node.key_fingerprint for node in status.nodes if node.id == status.node), "")
+
+
+async def _fetch_statuses(
+    urls: Iterable[str], ca: Path, node_keys: Collection[str] | None
+) -> list[StatusResponse]:
     tls = await asyncio.to_thread(TrustedCa, ca, None, node_keys)
     async with peer_session() as http:
         attempts = [
@@ -98,7 +124,5 @@ async def fetch_node_status(
             for url in urls
         ]
         results = await asyncio.gather(*attempts)
-    for result in results:
-        if isinstance(result, Succeeded) and isinstance(result.value, StatusResponse):
-            return result.value
-    return None
+    values = [result.value for result in results if isinstance(result, Succeeded)]
+    return [value for value in values if isinstance(value, StatusResponse)]

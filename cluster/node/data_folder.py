@@ -20,6 +20,8 @@ An embedded tracker (one that the daemon runs inside a user's home) also has:
     outside.txt     the URL that the owner advertises or the router has mapped; empty if the router provided none
     lan-discovery   marks that the node may use multicast DNS
     reached         an empty file whose mtime is the time of the last request from a member
+    handover.txt    the signature with which the previous tracker has named this one as its successor
+    successor.txt   the key fingerprint of the tracker to which this one has handed over
     device.txt      the id of the device on which the tracker last started
     new-device      marks that the folder came from another device, and no member has connected since
 
@@ -63,6 +65,8 @@ class DataFolder:
         self.device = path / "device.txt"
         self.new_device_marker = path / "new-device"
         self.lan_discovery_marker = path / "lan-discovery"
+        self.handover_file = path / "handover.txt"
+        self.successor_file = path / "successor.txt"
         self.ca = path / "ca.pem"
         self.ca_key = path / "ca" / "ca.key"
         self.certificate = path / "tls" / "node.pem"
@@ -75,6 +79,10 @@ class DataFolder:
     def member_urls(self) -> list[str]:
         """Return the URLs of the cluster's nodes as last saved, or an empty list. Raises OSError."""
         return self.trackers.read_text(encoding="utf-8").split() if self.trackers.exists() else []
+
+    def handover(self) -> str:
+        """Return the previous tracker's signature, or "" if this node has not taken over. Raises OSError."""
+        return self.handover_file.read_text(encoding="utf-8") if self.handover_file.exists() else ""
 
     def external_url(self) -> str | None:
         """Return the external URL, "" if the router provided none, or None if it was not asked.

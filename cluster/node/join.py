@@ -23,6 +23,7 @@ from cluster.api import certificates, signatures
 from cluster.api import types as t
 from cluster.api.certificate_authority import PeerAuthority
 from cluster.api.certificates import CertificateError, SSLInfo
+from cluster.api.durable_files import write_durably
 from cluster.api.invite_links import ca_pin_from_pem
 from cluster.consensus import Consensus, MembershipError, NodeInfo
 from cluster.node.certificates import authority as tls
@@ -68,6 +69,7 @@ class NodeAuthority:
         # The keys that sign tokens rotate weekly, so a backup may lack them. The TLS key survives renewals.
         self._tls_key = certificates.load_key(folder.key)
         self.position_key = hmac.digest(certificates.key_pem(self._tls_key), b"trimaran position", "sha256")
+        self.handover = ""  # `AddressMonitor` keeps this up to date.
         self.reload()
 
     def reload(self) -> None:
@@ -79,9 +81,15 @@ class NodeAuthority:
     def sign(self, purpose: signatures.Purpose, statement: str) -> str:
         return signatures.sign(self._tls_key, purpose, statement)
 
+    def hand_over(self, key_fingerprint: str) -> str:
+        write_durably(self._folder.successor_file, key_fingerprint.encode())
+        return self.sign("handover", key_fingerprint)
+
     def own_keys(self) -> list[str]:
-        """Return the fingerprint of this node's key."""
-        return [certificates.key_fingerprint(self._tls_key.public_key())]
+        """Return the fingerprint of this node's key, and that of the node from which it has taken over."""
+        own = certificates.key_fingerprint(self._tls_key.public_key())
+        predecessor = signatures.signer_of(self.handover, "handover", own)
+        return [own, predecessor] if predecessor else [own]
 
     def new_cas(self) -> list[str]:
         """Return the key fingerprint of each CA that a rotation has created, newest first.

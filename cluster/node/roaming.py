@@ -94,6 +94,7 @@ class AddressMonitor:
             hosts = await asyncio.to_thread(local_ip_addresses, others)
             # The URL of the router's port mapping. It is "" or None if there is no mapping.
             external_url = await asyncio.to_thread(config.folder.external_url)
+            self._authority.handover = await asyncio.to_thread(config.folder.handover)
         except OSError as error:
             _log.warning("cannot read this device's addresses: %s", error)
             return False
@@ -159,7 +160,7 @@ class AddressMonitor:
     async def _notify(self, peers: list[tuple[str, Peer]]) -> list[str]:
         """Send the current addresses to `peers`. Return the ids of the peers that acknowledged."""
         tls = await asyncio.to_thread(self._authority.peer_client_context)
-        update = TrackerUrls(self._service.addresses)
+        update = TrackerUrls(self._service.addresses, self._authority.handover)
         acknowledged: list[str] = []
 
         async def notify(peer_id: str, peer: Peer) -> None:

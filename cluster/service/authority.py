@@ -47,6 +47,11 @@ class Authority(Protocol):
     names: list[str]
     # The secret with which this node signs its positions. It lasts as long as the node's TLS key.
     position_key: bytes
+    # The signature with which a former node has named this one as its successor, or "".
+    handover: str
+
+    def hand_over(self, key_fingerprint: str) -> str:
+        """Record that the node with this key succeeds this one, and return a signature of that. Blocks."""
 
     def sign(self, purpose: Purpose, statement: str) -> str:
         """Sign a statement with this node's TLS key."""

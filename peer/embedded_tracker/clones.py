@@ -86,7 +86,11 @@ async def _ask(config: NodeConfig, urls: set[str]) -> list[StatusResponse]:
 
 
 def _set_aside(home: Path) -> None:
-    folder = disabled_clone_folder(home)
+    set_tracker_aside(home, disabled_clone_folder(home))
+
+
+def set_tracker_aside(home: Path, folder: Path) -> None:
+    """Rename the data folder of a stopped tracker, so that the home no longer has one. Blocks."""
     log.warning("this home's tracker runs on another device; moving the local copy to %s", folder)
     while folder.exists():  # An earlier copy was set aside under this name.
         folder = folder.with_name(f"{folder.name}-next")

@@ -37,7 +37,7 @@ from cluster.node.init import create_cluster, join_cluster
 from cluster.node.local_cluster import RAFT_PORT_OFFSET, LocalCluster, log_file
 from peer.embedded_tracker.clones import disable_if_running_elsewhere
 from peer.errors import not_signed_in_error
-from peer.home.home import KEY_FILE, last_signed_in_user
+from peer.home.home import KEY_FILE, last_signed_in_user, load_cluster
 from peer.home.saved_login import saved_login
 from peer.router.port_mapping import PortMapping
 from peer.supervision.stacks import idle
@@ -45,7 +45,7 @@ from peer.supervision.supervisor import Supervisor
 from state_machine.commands import ClaimTracker
 from trimaran.errors import ConflictError, UsageError
 from trimaran.formatting import format_time
-from trimaran.hints import command_line
+from trimaran.hints import LAPTOP_TRACKER_ADVICE, command_line
 from trimaran.home import has_tracker, lock_holder, saved_ca_path, tracker_folder
 from trimaran.ownership import reject_foreign_owner
 from trimaran.settings import HomeOptions
@@ -147,6 +147,18 @@ def tracker_loopback_url(config: NodeConfig) -> str:
     return f"https://{LOOPBACK}:{config.http_listen.port}"
 
 
+def has_handed_over(home: Path) -> bool:
+    """Return whether the home's tracker has named a successor, and the cluster has that node instead of it. Blocks."""
+    folder = DataFolder(tracker_folder(home))
+    if not folder.successor_file.exists() or (cluster := load_cluster(home)) is None:
+        return False
+    own_key = certificates.key_fingerprint(certificates.load_certificate(folder.certificate).public_key())
+    return (
+        own_key not in cluster.node_keys
+        and folder.successor_file.read_text(encoding="utf-8") in cluster.node_keys
+    )
+
+
 def tracker_node_id(home: Path) -> str | None:
     return load_config(tracker_folder(home)).node_id if has_tracker(home) else None
 
@@ -182,6 +194,8 @@ def tracker_report(home: Path, nodes: Mapping[str, bool]) -> str:
         sentences = ["No other member has contacted this device's tracker yet."]
     else:
         sentences = [f"Members last contacted this device's tracker on {format_time(last)}."]
+    if is_alone and last is not None and not folder.handover():
+        sentences.append(LAPTOP_TRACKER_ADVICE)
     if not local_ip_addresses():
         sentences.append("This device has no network connection.")
     elif is_alone and folder.new_device_marker.exists():
@@ -192,7 +206,7 @@ def tracker_report(home: Path, nodes: Mapping[str, bool]) -> str:
         sentences.append("The router forwards no port to it, so invites work only in this network.")
     elif is_alone and last is not None and datetime.now(UTC) - last > SILENCE:
         sentences.append(
-            f"If an online member cannot find it, send a new invite: {command_line('invite create', 'GROUP')}"
+            f"If an online member in another network cannot find it, send a new invite: {command_line('invite create', 'GROUP')}"
         )
     return " ".join(sentences)
 

@@ -32,6 +32,7 @@ from peer.rpc.admin import (  # noqa: F401 - importing a module registers its ha
     netcheck,
     redundancy,
     replication,
+    take_over,
 )
 from peer.rpc.errors import user_error
 from peer.rpc.host import HANDLERS, Host, SendData

@@ -19,7 +19,14 @@ from aiohttp import web
 
 from cluster.api import certificates
 from cluster.api.network.lan import find_nodes
-from cluster.client.address_updates import URLS_MAX, TrackerUrls, call_daemon, fetch_node_status, read_urls
+from cluster.client.address_updates import (
+    URLS_MAX,
+    TrackerUrls,
+    call_daemon,
+    fetch_node_status,
+    is_successor,
+    read_urls,
+)
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
 from peer.home.home import HomeCluster, load_cluster
@@ -93,13 +100,16 @@ class TrackerSearch:
     async def receive_addresses(self, request: web.BaseRequest) -> web.Response:
         """Handle PUT: a node reports its new addresses. Responds 502 if they cannot be verified."""
         caller = certificates.remote_certificate(request.get_extra_info("ssl_object"))
-        node_keys = (await self._cluster()).node_keys
-        if caller is None or certificates.key_fingerprint(caller.public_key()) not in node_keys:
+        if caller is None or certificates.identity_in_certificate(caller, certificates.NODE_URI) is None:
             return web.Response(status=403)
         try:
-            urls = await read_urls(request.content, request.content_length)
+            update = await read_urls(request.content, request.content_length)
         except ValueError:
             return web.Response(status=400)
+        key, node_keys = certificates.key_fingerprint(caller.public_key()), (await self._cluster()).node_keys
+        if key not in node_keys and not is_successor(key, update.handover, node_keys):
+            return web.Response(status=403)
+        urls = update.trackers
         if not self._knows(urls):
             # Ask the known trackers first, because they may report that the caller has been removed.
             with suppress(TrackerError):

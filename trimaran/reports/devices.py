@@ -86,6 +86,12 @@ class Trackers(FrozenStruct):
     nodes: list[Tracker]
 
 
+class TakeOverResult(FrozenStruct):
+    tracker: str  # The id of this device's node, which is now the only one.
+    addresses: list[str]
+    access_keys: list[str]  # As GROUP/ID. Those that were created before the move contain the old address.
+
+
 class SavedAccount(FrozenStruct):
     user: str | None  # None if nobody is logged in.
 
@@ -177,6 +183,7 @@ class StartResult(FrozenStruct):
     started: bool  # False if the daemon had been started already.
     has_tracker: bool
     outside_url: str | None  # The tracker's external URL, if the router forwards a port to it.
+    is_cluster_new: bool = False  # Whether this call has created the tracker.
     login_file: str | None = None  # The service file that `at_login` installed.
 
 

@@ -9,7 +9,7 @@ from cyclopts import Parameter
 
 from state_machine.schema.names import is_key_user
 from trimaran.daemon.autostart import has_autostart
-from trimaran.hints import command_line, shell_line
+from trimaran.hints import LAPTOP_TRACKER_ADVICE, command_line, shell_line
 from trimaran.home import BACKGROUND_LOG, has_tracker
 from trimaran.reports import StartResult
 from trimaran_cli.commands.common.arguments import (
@@ -129,6 +129,8 @@ def _started_lines(report: StartResult, router_log: Path | None) -> list[str]:
             lines.append(
                 f"The router forwards no port, so the tracker is reachable only on the local network. The reason is in {router_log}"
             )
+        if report.is_cluster_new:
+            lines.append(LAPTOP_TRACKER_ADVICE)
     lines.append(f"To open the web UI: {command_line('ui')}")
     # A home that uses an access key instead of an account cannot invite anyone.
     if is_key_user(report.user):

@@ -45,6 +45,7 @@ class StatusResponse(ApiResponse):
     ca_pem: str = ""  # The cluster's CA certificate. Clients replace their copy with it after a rotation.
     names: list[str] = []  # Additional host names of this node, such as a load balancer's.
     addresses: list[str] = []  # The node's current URLs, if it tracks the network addresses of its device.
+    handover: str = ""  # If this node has taken over from another, the result of that node's `HandOver`.
     machine: str = ""  # An id that is equal for all nodes of this cluster on the same machine.
 
 
@@ -73,6 +74,17 @@ class RemoveNode(Operation[RemoveNodeResponse]):
     """Remove a node."""
 
     id: str
+
+
+class HandOverResponse(ApiResponse):
+    handover: str  # The node's signature of its successor's key fingerprint.
+
+
+@Route("POST", "/v1/cluster/handover", Access.OPERATOR, retry="safe")
+class HandOver(Operation[HandOverResponse]):
+    """Make the responding node name the cluster's only other node as its successor, before it is removed."""
+
+    to: NodeId
 
 
 @Route("POST", "/v1/cluster/leader", Access.OPERATOR, retry="never")

@@ -68,6 +68,7 @@ async def status(service: Service, request: Request, args: t.Status | t.ListNode
         ca_pem=service.authority.ca_pem,
         names=service.authority.names,
         addresses=service.addresses,
+        handover=service.authority.handover,
         machine=_device_id_in_cluster(service),
     )
 
@@ -117,6 +118,20 @@ async def remove_node(service: Service, request: Request, args: t.RemoveNode) ->
             hint=f"List the nodes: {command_line('cluster status')}",
         )
     return t.RemoveNodeResponse(revoked_operators=revoked)
+
+
+@handler
+async def hand_over(service: Service, request: Request, args: t.HandOver) -> t.HandOverResponse:
+    others = [
+        node.info
+        for node in service.consensus.status().nodes
+        if node.info.node_id != service.consensus.node_id
+    ]
+    if [node.node_id for node in others] != [args.to]:
+        raise ProblemError(kinds.CONFLICT, f"{args.to!r} is not the cluster's only other node.", field="to")
+    return t.HandOverResponse(
+        handover=await asyncio.to_thread(service.authority.hand_over, others[0].key_fingerprint)
+    )
 
 
 @handler

@@ -15,6 +15,7 @@ from typing import Annotated, Literal
 import msgspec
 from cyclopts import App, Parameter
 
+from cluster.api.network.addresses import is_private_url
 from cluster.client import ca_rotation
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError, Unavailable
@@ -28,9 +29,11 @@ from state_machine.schema.timestamps import rfc3339
 from trimaran.errors import ConflictError, Exit, UnavailableError, usage_error
 from trimaran.formatting import format_parameters, format_time
 from trimaran.hints import command_line
+from trimaran.home import has_tracker
 from trimaran.key_directories import make_key_directory
-from trimaran_cli.commands.common.arguments import OperatorFolder, Yes
-from trimaran_cli.commands.common.prompts import confirm
+from trimaran_cli.commands.common.arguments import BasePort, OperatorFolder, Yes
+from trimaran_cli.commands.common.prompts import ask_text, confirm
+from trimaran_cli.commands.start import suggest_autostart
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.operator_access import (
     operator_client,
@@ -376,3 +379,36 @@ async def rotate_ca(
             "Access keys stay valid on the devices that already use them. If a tracker was stolen, revoke them: "
             + command_line("cluster rotate-ca", stolen=True)
         )
+
+
+@app.command
+def take_over(link: str = "", /, *, base_port: BasePort = 0, common: CommonOptions = DEFAULTS) -> None:
+    """Move the cluster's only tracker to this device.
+
+    Run it on a device that stays on, with an invite from `trimaran invite create --tracker`. This device joins, receives
+    the state, and removes the old tracker. Members follow by themselves. The two devices must be able to connect to each
+    other until it ends. If it is interrupted, run it again.
+
+    For example:
+
+        trimaran cluster take-over
+
+    Args:
+        link: The tracker invite. Omit it to be prompted, which keeps it out of the shell history.
+    """
+    out = common.output
+    if not link and not has_tracker(common.home_folder):
+        link = os.environ.get("TRIMARAN_INVITE") or ask_text("Paste the tracker invite: ")
+    result = common.client.take_over(link, tracker_port=base_port or None, on_note=out.note)
+    lines = [
+        f"This device runs the cluster's only tracker, at {', '.join(result.addresses)}. Run operator commands here.",
+        "Members follow by themselves. Unused invites have the old address, so create them again.",
+    ]
+    if all(map(is_private_url, result.addresses)):
+        lines.append(f"For members in other networks, open its port: {command_line('start', map_port=True)}")
+    if result.access_keys:
+        lines.append(
+            f"Replace these access keys if they are older than the move, because new devices would not find the tracker with them: {', '.join(result.access_keys)}"
+        )
+    out.result(result, lines)
+    suggest_autostart(out, common.home_folder)
