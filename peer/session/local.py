@@ -187,7 +187,7 @@ class LocalSession(AccountSession):
             self.identity,
             self._home.folder,
             self._settings.ca,
-            self.settings.lan_discovery,
+            self._settings.lan_discovery,
         )
         engine.server.routes_without_token["GET", TRACKERS_PATH] = search.handle_get
         engine.server.routes_without_token["PUT", TRACKERS_PATH] = search.receive_addresses

@@ -26,11 +26,11 @@ from aiohttp.client_proto import ResponseHandler
 from msgspec import Struct
 
 from cluster.api.network.abort import abort
-from cluster.api.network.addresses import host_and_port
+from cluster.api.network.addresses import host_and_port, is_private
 from cluster.api.network.backoff import backoff_seconds
 from cluster.api.network.dialing import HEAD_START_SECONDS, open_socket, race
 from cluster.api.network.lifo_connector import Handshake
-from cluster.api.network.resolver import CachingResolver, resolve_untrusted
+from cluster.api.network.resolver import CachingResolver, preferring, resolve_untrusted
 from cluster.api.tasks import cancel_and_wait
 from peer.caches import evict_oldest
 from peer.swarm.connection_errors import describe_connection_failure
@@ -193,7 +193,7 @@ class Dialer:
         return dict(zip(routes, await asyncio.gather(*map(test, routes)), strict=True))
 
     def _peer(self, peer_id: str) -> _Peer:
-        peer = self._peers[peer_id] = self._peers.pop(peer_id, None) or _Peer()
+        peer = self._peers[peer_id] = self._peers.pop(peer_id, _Peer())
         evict_oldest(self._peers, REMEMBERED_PEERS_MAX)
         return peer
 
@@ -242,8 +242,13 @@ class Dialer:
         raise ConnectionError(_summarize(failures))
 
     async def _open(self, call: Call, route: Route) -> socket.socket:
+        if route.path is NetworkPath.DIRECT:
+            return await open_socket(*host_and_port(route.url), resolve_untrusted)
         if route.technique is None:
-            resolve = self._resolve_tracker if route.path is NetworkPath.RELAYED else resolve_untrusted
+            # In a rendezvous, the target dials the address that the tracker sees, so it must have that family.
+            resolve = preferring(
+                self._resolve_tracker, ipv6=any(map(_is_public_ipv6, call.endpoint.addresses))
+            )
             return await open_socket(*host_and_port(route.url), resolve)
         relays = [partial(self._open, call, relayed) for relayed in self._relayed_routes()]
         if not relays:
@@ -297,6 +302,14 @@ _RENDEZVOUS_ROUTES: Final = [Route(technique.path, technique=technique) for tech
 
 def _direct_routes(endpoint: Endpoint) -> list[Route]:
     return [Route(NetworkPath.DIRECT, address) for address in endpoint.addresses]
+
+
+def _is_public_ipv6(address: str) -> bool:
+    try:
+        host, _ = host_and_port(address)
+    except ValueError:
+        return False
+    return ":" in host and not is_private(host)
 
 
 def _describe_failure(route: Route, error: Exception) -> str:

@@ -127,7 +127,7 @@ class RendezvousCaller:
     async def _reverse(self, relay: socket.socket, peer_id: str, token: str) -> socket.socket:
         ports = list(dict.fromkeys(host_and_port(address)[1] for address in self._own_addresses()))
         body = RendezvousBody(Technique.REVERSAL, ports[:PORTS_MAX], secrets.token_bytes(16))
-        reversal = self._reversals[_greeting(body.secret)] = asyncio.get_running_loop().create_future()
+        reversal = self._reversals[_greeting(body.secret)] = asyncio.Future[socket.socket]()
         try:
             await self._request(relay, peer_id, token, body)
             async with asyncio.timeout(CONNECT_SECONDS):

@@ -19,7 +19,7 @@ from cluster.api.network.acceptor import ConnectionSlots, client_network
 from cluster.api.network.addresses import host_and_port
 from cluster.api.network.backoff import backoff_seconds
 from cluster.api.network.dialing import closed_on_error, open_socket
-from cluster.api.network.resolver import CachingResolver
+from cluster.api.network.resolver import CachingResolver, preferring
 from cluster.api.tasks import TaskSet, cancel_and_wait, wait_for_event
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
@@ -133,9 +133,12 @@ class RelayClient:
     async def _connect_back(self, tracker: str, ticket: str, caller: t.SocketAddress) -> None:
         """Present a ticket on a new connection to the tracker, and hand the socket to the piece server."""
         circuit = self._circuits[ticket] = Circuit(caller)
+        resolve = preferring(
+            self._resolve, ipv6=":" in caller.ip
+        )  # Hole punching needs one family on both sides.
         try:
             async with asyncio.timeout(CONNECT_SECONDS):
-                with closed_on_error(await open_socket(*host_and_port(tracker), self._resolve)) as opened:
+                with closed_on_error(await open_socket(*host_and_port(tracker), resolve)) as opened:
                     await asyncio.get_running_loop().sock_sendall(
                         opened, f"TRIMARAN-RELAY {ticket}\n".encode()
                     )

@@ -25,7 +25,7 @@ def netcheck(peer: str = "", /, *, common: CommonOptions = DEFAULTS) -> int:
     checks = common.client.netcheck(peer)
     common.output.result(checks, [line for check in checks for line in _lines(check)])
     reached_kinds = {check.kind for check in checks if check.is_reachable}
-    return 0 if reached_kinds == {check.kind for check in checks} else Exit.UNAVAILABLE
+    return 0 if reached_kinds == {check.kind for check in checks} else Exit.CLUSTER_UNAVAILABLE
 
 
 def _lines(check: NetworkCheck) -> list[str]:

@@ -53,6 +53,15 @@ class CachingResolver:
         return await asyncio.shield(self._lookups[host])
 
 
+def preferring(resolve: Resolver, *, ipv6: bool) -> Resolver:
+    """Return a resolver that lists the addresses of one family first."""
+
+    async def resolve_in_order(host: str) -> list[str]:
+        return sorted(await resolve(host), key=lambda address: (":" in address) != ipv6)
+
+    return resolve_in_order
+
+
 def _look_up(host: str) -> list[str]:
     """Return the IP addresses of a host name, of which there is at least one. Blocks, and raises OSError."""
     by_family: dict[int, list[Any]] = {}
