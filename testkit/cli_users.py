@@ -49,7 +49,9 @@ class Person:
     @property
     def environment(self) -> dict[str, str]:
         clean = {name: value for name, value in os.environ.items() if not name.startswith("TRIMARAN_")}
-        return clean | {"PYTHONPATH": str(ROOT)} | self.variables | {"TRIMARAN_HOME": str(self.home)}
+        # Multicast would leave this machine.
+        defaults = {"PYTHONPATH": str(ROOT), "TRIMARAN_LAN_DISCOVERY": "false"}
+        return clean | defaults | self.variables | {"TRIMARAN_HOME": str(self.home)}
 
     def start(self, *words: str) -> Process:
         """Start a command in the background, with `--json` and a private `$HOME`. The caller must stop the process."""

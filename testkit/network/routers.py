@@ -27,7 +27,7 @@ table inet filter {
 """
 
 
-def _run(host: Host, command: str, stdin: str = "") -> str:
+def run_on(host: Host, command: str, stdin: str = "") -> str:
     result = subprocess.run([*host.prefix, "sh", "-ec", command], input=stdin, capture_output=True, text=True)
     if result.returncode:
         raise Unavailable(f"{command}: {result.stderr.strip()}")
@@ -44,13 +44,13 @@ def behind(router: Host, network: str) -> Iterator[Host]:
     host = Host(name, f"{network}.2", ("ip", "netns", "exec", name))
     subprocess.run(["ip", "netns", "add", name], check=True)
     try:
-        _run(
+        run_on(
             router,
             f"ip link add lan up type veth peer name eth0 netns {name}; ip addr add {network}.1/24 dev lan",
         )
-        _run(router, "echo 1 > /proc/sys/net/ipv4/ip_forward; nft -f -", _RULES)
-        _run(host, f"ip link set lo up; ip link set eth0 up; ip addr add {host.address}/24 dev eth0")
-        _run(host, f"ip route add default via {network}.1")
+        run_on(router, "echo 1 > /proc/sys/net/ipv4/ip_forward; nft -f -", _RULES)
+        run_on(host, f"ip link set lo up; ip link set eth0 up; ip addr add {host.address}/24 dev eth0")
+        run_on(host, f"ip route add default via {network}.1")
         yield host
     finally:
         subprocess.run(["ip", "netns", "delete", name], check=False)
@@ -67,16 +67,16 @@ def port_mapping_service(router: Host, protocol: str, folder: Path) -> Iterator[
     command = ["miniupnpd", "-d", "-f", str(settings), "-P", str(settings.with_suffix(".pid"))]
     daemon = Process(command, settings.with_suffix(".log"), prefix=router.prefix)
     try:
-        wait_until(lambda: bool(_run(router, "ss -Hlun")), 10, "miniupnpd listens", [daemon])
+        wait_until(lambda: bool(run_on(router, "ss -Hlun")), 10, "miniupnpd listens", [daemon])
         yield
     finally:
         daemon.stop()
 
 
 def forwards_a_port(router: Host) -> bool:
-    return "dnat" in _run(router, "nft list chain inet filter prerouting_miniupnpd")
+    return "dnat" in run_on(router, "nft list chain inet filter prerouting_miniupnpd")
 
 
 def received_from_outside(router: Host) -> int:
     """Return the number of bytes that the router has received on its WAN interface."""
-    return int(_run(router, "cat /proc/net/dev").partition("eth0:")[2].split()[0])
+    return int(run_on(router, "cat /proc/net/dev").partition("eth0:")[2].split()[0])

@@ -18,7 +18,6 @@ from testkit.network.routers import (
     received_from_outside,
 )
 from testkit.network_namespaces import Host, Unavailable, limited
-from testkit.processes import wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -44,7 +43,7 @@ def two_homes(stack: ExitStack, protocol: str, folder: Path) -> tuple[Host, Host
 
 # CI covers the relay and a forwarded port in the test of two homes without a server.
 @pytest.mark.long
-def test_file_is_transferred_by_relay_and_then_through_a_forwarded_port(
+def test_file_is_transferred_by_hole_punching_and_then_through_a_forwarded_port(
     stack: ExitStack, tmp_path: Path
 ) -> None:
     public, router, ana, ben = two_homes(stack, "natpmp", tmp_path)
@@ -69,19 +68,19 @@ def test_file_is_transferred_by_relay_and_then_through_a_forwarded_port(
         assert done.returncode == 0, done.stderr
     stack.callback(ana.run, "stop")
 
-    def transfer(name: str, way: str) -> None:
+    def transfer(name: str, path: str) -> None:
         (tmp_path / name).write_bytes(os.urandom(20_000_000))
         ana.answer("share", str(tmp_path / name), "--group", "crew")
-        wait_until(lambda: way in ana.answer("status")["reachability"], 30, way)
-        ben.answer("get", f"crew/{name}", "-o", str(tmp_path / "copy"))
+        (source,) = ben.answer("get", f"crew/{name}", "-o", str(tmp_path / "copy"))["sources"]
+        assert source["path"] == path
         assert (tmp_path / "copy" / name).read_bytes() == (tmp_path / name).read_bytes()
 
     ana.answer("start")
-    transfer("first", "by relay")
+    transfer("first", "punched")
     assert not forwards_a_port(router), "a port is opened only on request"
     ana.answer("stop")
     ana.answer("start", "--map-port")
-    transfer("second", f"can reach this one at https://{router.address}:")
+    transfer("second", "direct")
 
     # Between peers behind the same router, the file does not cross the uplink.
     before = received_from_outside(router)
@@ -123,7 +122,6 @@ def test_two_homes_need_no_server_if_one_router_opens_ports(stack: ExitStack, tm
 
     # Ben's router opens no port, so Ana's tracker is his relay.
     ben.answer("share", str(tmp_path / "bens"), "--group", "crew")
-    wait_until(lambda: "by relay" in ben.answer("status")["reachability"], 40, "Ben has a relay")
     assert ana.answer("get", "crew/bens", "-o", str(tmp_path / "at-ana"))["verified"]
 
     ana.answer("stop")

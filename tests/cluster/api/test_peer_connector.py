@@ -12,7 +12,8 @@ import aiohttp
 import pytest
 
 from cluster.api import certificates
-from cluster.api.network.resolver import connect_to_host, peer_session
+from cluster.api.network.peer_session import peer_session
+from cluster.api.network.resolver import resolve_untrusted
 from peer.send_links.keys import SendLinkKeys
 
 
@@ -43,22 +44,14 @@ async def test_a_connection_ends_even_if_the_peer_ignores_the_tls_shutdown(tmp_p
 
 
 async def test_only_a_few_addresses_of_each_family_are_tried(monkeypatch: pytest.MonkeyPatch) -> None:
-    """aiohttp keeps a socket open for each address that does not respond."""
+    """A socket stays open for each address that does not respond."""
     hosts = [*(f"2001:db8::{n}" for n in range(1, 50)), *(f"192.0.2.{n}" for n in range(1, 50))]
     answers = [
         (socket.AF_INET6 if ":" in host else socket.AF_INET, socket.SOCK_STREAM, 0, "", (host, 0))
         for host in hosts
     ]
     monkeypatch.setattr(socket, "getaddrinfo", lambda *arguments, **options: answers)
-    tried: list[str] = []
-
-    async def refuse(address: str) -> None:
-        tried.append(address)
-        raise ConnectionRefusedError
-
-    with pytest.raises(ConnectionRefusedError):
-        await connect_to_host("many.example", refuse)
-    assert tried == hosts[:4] + hosts[49:53]
+    assert await resolve_untrusted("many.example") == hosts[:4] + hosts[49:53]
 
 
 async def test_a_response_with_large_headers_is_rejected() -> None:

@@ -49,7 +49,7 @@ async def relayed(trackers: Trackers) -> AsyncIterator[tuple[asyncio.StreamWrite
         _, caller = await connect(greeting)
         while not (ticket := orjson.loads(await waiting.content.readline()).get("ticket")):
             pass
-        reader, called = await connect(ticket.encode())
+        reader, called = await connect(f"TRIMARAN-RELAY {ticket}\n".encode())
     try:
         async with asyncio.timeout(10):
             assert await reader.readexactly(len(greeting)) == greeting

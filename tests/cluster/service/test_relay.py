@@ -4,36 +4,36 @@ from __future__ import annotations
 
 import asyncio
 import socket
-import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
+from cluster.api import certificates, signatures
+from cluster.consensus import NodeInfo
+from cluster.service.peers.forwarding import Forwarding
 from cluster.service.peers.relay import UNSENT_TICKETS_MAX, Relay, WaitingPeer
 from cluster.service.problems import ProblemError
 from cluster.service.settings import ServiceSettings
 from testkit.logins import peer_id
+from testkit.network.ticket_flood import client_hello
 
 ADAS = peer_id("ada's")
+OTHER_NODES_KEY = certificates.new_key()
 Connect = Callable[[bytes], Awaitable[socket.socket]]
-
-
-def greeting(name: str) -> bytes:
-    """Return a TLS ClientHello with the given server name."""
-    sent = ssl.MemoryBIO()
-    context = ssl.create_default_context()
-    with pytest.raises(ssl.SSLWantReadError):
-        context.wrap_bio(ssl.MemoryBIO(), sent, server_hostname=name).do_handshake()
-    return sent.read()
 
 
 @asynccontextmanager
 async def running(folder: Path, **changes: Any) -> AsyncIterator[tuple[Relay, Connect]]:
     settings = ServiceSettings(cluster_id="test", data_dir=folder, **changes)
-    relay = Relay(settings, lambda: "https://relay:7000")
+    other_node = NodeInfo(
+        "n2", "", "https://127.0.0.1:1", certificates.key_fingerprint(OTHER_NODES_KEY.public_key())
+    )
+    consensus = Mock(node_id="n1", status=lambda: Mock(nodes=[Mock(info=other_node)]))
+    relay = Relay(settings, Forwarding(consensus, Mock()))
     listener = socket.create_server(("127.0.0.1", 0))
     listener.setblocking(False)
     loop = asyncio.get_running_loop()
@@ -72,15 +72,15 @@ async def received(opened: socket.socket, count: int = 1 << 16) -> bytes:
 async def ticket(peer: WaitingPeer) -> bytes:
     async with asyncio.timeout(5):
         while (message := await peer.messages.get()) is not None:
-            if message.ticket:
-                return message.ticket.encode()
+            if message.caller:
+                return f"TRIMARAN-RELAY {message.ticket}\n".encode()
     raise AssertionError("the relay has ended the request")
 
 
 async def test_bytes_are_relayed_in_both_directions(tmp_path: Path) -> None:
     async with running(tmp_path) as (relay, connect):
-        with relay.register_target(ADAS, "ada", lambda: True) as peer:
-            first = greeting(ADAS)
+        with relay.register_target(ADAS, "ada", lambda: True, lambda: True) as peer:
+            first = client_hello(ADAS)
             caller = await connect(first)
             called = await connect(await ticket(peer))
             loop = asyncio.get_running_loop()
@@ -95,10 +95,10 @@ async def test_bytes_are_relayed_in_both_directions(tmp_path: Path) -> None:
 
 async def test_invalid_tickets_and_unknown_peers_are_disconnected(tmp_path: Path) -> None:
     async with running(tmp_path) as (relay, connect):
-        assert await received(await connect(greeting(ADAS))) == b""
+        assert await received(await connect(client_hello(ADAS))) == b""
         assert await received(await connect(b"TRIMARAN-RELAY %b\n" % (b"0" * 32))) == b""
-        with relay.register_target(ADAS, "ada", lambda: True) as peer:
-            await connect(greeting(ADAS))
+        with relay.register_target(ADAS, "ada", lambda: True, lambda: True) as peer:
+            await connect(client_hello(ADAS))
             once = await ticket(peer)
             await connect(once)
             assert await received(await connect(once)) == b""
@@ -107,7 +107,7 @@ async def test_invalid_tickets_and_unknown_peers_are_disconnected(tmp_path: Path
 async def test_other_connections_are_left_unread(tmp_path: Path) -> None:
     async with running(tmp_path) as (relay, _):
         for first in (
-            greeting("tracker.example"),
+            client_hello("tracker.example"),
             b"GET / HTTP/1.1\r\nHost: tracker.example\r\n\r\n" + b" " * 9,
         ):
             ours, theirs = socket.socketpair()
@@ -119,8 +119,8 @@ async def test_other_connections_are_left_unread(tmp_path: Path) -> None:
 
 async def test_the_oldest_connection_is_evicted_at_the_limit(tmp_path: Path) -> None:
     async with running(tmp_path, relay_user_connections_max=2) as (relay, connect):
-        with relay.register_target(ADAS, "ada", lambda: True):
-            first, *others = [await connect(greeting(ADAS)) for _ in range(3)]
+        with relay.register_target(ADAS, "ada", lambda: True, lambda: True):
+            first, *others = [await connect(client_hello(ADAS)) for _ in range(3)]
             assert await received(first) == b""
             for other in others:
                 with pytest.raises(BlockingIOError):
@@ -129,8 +129,8 @@ async def test_the_oldest_connection_is_evicted_at_the_limit(tmp_path: Path) -> 
 
 async def test_tickets_do_not_pile_up_for_a_peer_that_does_not_read_them(tmp_path: Path) -> None:
     async with running(tmp_path, relay_user_connections_max=2) as (relay, connect):
-        with relay.register_target(ADAS, "ada", lambda: True) as peer:
-            first = greeting(ADAS)
+        with relay.register_target(ADAS, "ada", lambda: True, lambda: True) as peer:
+            first = client_hello(ADAS)
             for _ in range(2 * UNSENT_TICKETS_MAX):
                 (await connect(first)).close()
             assert peer.messages.qsize() <= UNSENT_TICKETS_MAX
@@ -143,16 +143,38 @@ async def test_tickets_do_not_pile_up_for_a_peer_that_does_not_read_them(tmp_pat
 
 async def test_a_user_over_the_daily_quota_is_rejected(tmp_path: Path) -> None:
     async with running(tmp_path, relay_user_bytes_per_day=1000) as (relay, connect):
-        with relay.register_target(ADAS, "ada", lambda: True) as peer:
-            caller = await connect(greeting(ADAS))
+        with relay.register_target(ADAS, "ada", lambda: True, lambda: True) as peer:
+            caller = await connect(client_hello(ADAS))
             called = await connect(await ticket(peer))
             await asyncio.get_running_loop().sock_sendall(called, bytes(2000))
             await received(caller)
-            assert await received(await connect(greeting(ADAS))) == b""
+            assert await received(await connect(client_hello(ADAS))) == b""
         with (
             pytest.raises(ProblemError, match="daily relay quota"),
-            relay.register_target(ADAS, "ada", lambda: True),
+            relay.register_target(ADAS, "ada", lambda: True, lambda: True),
         ):
             pass
-        with relay.register_target(peer_id("ben's"), "ben", lambda: True):
+        with relay.register_target(peer_id("ben's"), "ben", lambda: True, lambda: True):
             pass
+
+
+@pytest.mark.parametrize("forgery", [None, "key", "nonce", "address"])
+async def test_only_a_node_can_state_the_address_of_a_caller(tmp_path: Path, forgery: str | None) -> None:
+    async with running(tmp_path) as (relay, _):
+        ours, theirs = socket.socketpair()
+        with ours, relay.register_target(ADAS, "ada", lambda: True, lambda: True) as peer:
+            ours.setblocking(False)
+            ours.sendall(f"TRIMARAN-FIND {ADAS}\n".encode())
+            receiving = asyncio.create_task(relay.receive(theirs, "198.51.100.7"))
+            nonce = (await received(ours))[:: -1 if forgery == "nonce" else 1]
+            key = certificates.new_key() if forgery == "key" else OTHER_NODES_KEY
+            signature = signatures.sign(key, "forwarding", f"{nonce.hex()} 203.0.113.9 80")
+            address = "10.0.0.1 80" if forgery == "address" else "203.0.113.9 80"
+            ours.sendall(f"{signature} {address}".encode().ljust(320) + client_hello(ADAS))
+            await receiving
+            await peer.messages.get()  # This is the first heartbeat.
+            if forgery:
+                assert await received(ours) == b"" and peer.messages.empty()
+            else:
+                message = await peer.messages.get()
+                assert message and message.caller and message.caller.ip == "203.0.113.9"

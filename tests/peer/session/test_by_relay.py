@@ -4,55 +4,53 @@ from __future__ import annotations
 
 import asyncio
 from pathlib import Path
-from urllib.parse import urlsplit
 
 from testkit.files import random_file
+from testkit.network.forgetful_proxy import forgetful_proxy
 from testkit.network.ports import free_ports
-from testkit.peers.devices import Device, fast
+from testkit.peers.devices import Device
 from testkit.peers.tls_devices import TlsDevices
-from testkit.waiting import until
+from testkit.waiting import eventually, until
 
 
 async def add_unreachable(cluster: TlsDevices, user: str) -> Device:
     """Add a member whose announced address is unreachable, as behind a NAT."""
-    timings = fast(reachability_check_seconds=0.05, reachability_retry_seconds=0.5)
-    return await cluster.add(user, advertise=(f"https://127.0.0.1:{free_ports(1)[0]}",), timings=timings)
+    return await cluster.add(user, advertise=(f"https://127.0.0.1:{free_ports(1)[0]}",))
 
 
-async def test_a_file_is_relayed_until_a_direct_connection_works(
+async def test_a_relayed_download_survives_the_loss_of_the_quorum(
     tls_devices: TlsDevices, tmp_path: Path
 ) -> None:
-    source = random_file(tmp_path / "hull.bin", 24 << 20)
+    source = random_file(tmp_path / "hull.bin", 12 << 20)
     ada, ben = await add_unreachable(tls_devices, "ada"), await add_unreachable(tls_devices, "ben")
     await ada.share(source)
-    announcer, server = ada.internals.engine.agent.announcer, ada.internals.engine.server
-    await until(lambda: announcer.relayed_addresses)
-    first = announcer.relayed_addresses[0]
-    status = await ada.status()
-    assert status.reachable
-    assert first in status.reachability
-
-    # The relay dies in the middle of the download, and another tracker takes its place.
-    (relay,) = (node for node in tls_devices.trackers.nodes.values() if node.url == first)
-    getting = asyncio.create_task(
-        ben.get("boats/hull.bin", tmp_path / "there", down_bytes_per_second=8 << 20)
-    )
+    await ada.limit(upload=200_000)
+    relay = ada.internals.engine.agent.relay
+    getting = asyncio.create_task(ben.get("boats/hull.bin", tmp_path / "there"))
     await ada.until_transfers(lambda rows: rows[0].uploaded_bytes)
-    relay.kill()
-    await getting
+    assert (await ada.status()).reachable
+
+    for node in sorted(tls_devices.trackers.nodes.values(), key=lambda node: node.url != relay.url)[:2]:
+        node.kill()
+    await ada.limit(upload=0)
+    assert [source.path for source in (await getting).sources] == ["relayed"]
     assert (tmp_path / "there/hull.bin").read_bytes() == source.read_bytes()
-    assert announcer.relayed_addresses[0] != first
-
-    # Direct connections work now, so the relay is released.
-    announcer.own_addresses = [f"https://{ada.address}"]
-    await until(lambda: not announcer.relayed_addresses)
-    status = await ada.status()
-    assert status.reachable
-    assert ada.address in status.reachability
-    await until(
-        lambda: not any(_is_relayed(connection.transport, first) for connection in server.http.connections)
-    )
 
 
-def _is_relayed(transport: asyncio.Transport | None, relay: str) -> bool:
-    return transport is not None and transport.get_extra_info("peername")[1] == urlsplit(relay).port
+async def test_a_download_leaves_the_relay_when_an_address_begins_to_work(
+    tls_devices: TlsDevices, tmp_path: Path
+) -> None:
+    async with forgetful_proxy() as port_mapping:
+        ada, ben = await tls_devices.add("ada", advertise=(port_mapping.url,)), await tls_devices.add("ben")
+        port_mapping.target = f"https://{ben.address}"  # The address leads to another peer at first.
+        await ada.share(random_file(tmp_path / "hull.bin", 32 << 20))
+        await ada.limit(upload=1 << 20)
+        getting = asyncio.create_task(ben.get("boats/hull.bin", tmp_path / "there"))
+        await eventually(
+            ben.status,
+            lambda status: [(peer.user, peer.path) for peer in status.peers] == [("ada", "relayed")],
+        )
+        port_mapping.target = f"https://{ada.address}"
+        await until(lambda: {path for _, path in ben.internals.engine.dialer.open_paths()} == {"direct"})
+        await ada.limit(upload=0)
+        assert [source.path for source in (await getting).sources] == ["direct"]

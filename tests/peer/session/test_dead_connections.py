@@ -9,7 +9,6 @@ from pathlib import Path
 
 import pytest
 
-from cluster.client.client import TrackerClient
 from testkit.files import random_file
 from testkit.network.forgetful_proxy import ForgetfulProxy, forgetful_proxy
 from testkit.network.ports import free_ports
@@ -17,7 +16,7 @@ from testkit.peers.devices import Device, Devices, fast, running_devices
 from testkit.waiting import until
 
 # Without periodic requests, a connection is used only because of what the test does.
-QUIET = fast(tracker_check_seconds=0.01, reachability_check_seconds=3600)
+QUIET = fast(tracker_check_seconds=0.01)
 
 
 @pytest.fixture
@@ -93,21 +92,3 @@ async def test_no_old_connection_to_a_tracker_is_used_after_sleep(
     await until(lambda: announcements and not proxy.dropped, what="Ada reconnects and announces herself")
     # A request of the daemon's startup may still have been on its way through the proxy.
     assert len(proxy.tried) <= 2
-
-
-async def test_reachability_is_checked_again_after_sleep(
-    devices: Devices, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """The device may have woken in another network that assigns the same address."""
-    checks: list[object] = []
-    check_peer = TrackerClient.check_peer
-
-    async def counted(client: TrackerClient, peer_id: str, addresses: list[str]) -> object:
-        checks.append(await check_peer(client, peer_id, addresses))
-        return checks[-1]
-
-    monkeypatch.setattr(TrackerClient, "check_peer", counted)
-    await devices.add("ada", timings=fast(reachability_check_seconds=0.05, reachability_retry_seconds=3600))
-    await until(lambda: checks)
-    sleep_for_an_hour(monkeypatch)
-    await until(lambda: len(checks) > 1)

@@ -10,7 +10,7 @@ import pytest
 
 from cluster.api.network.addresses import HELLO_PATH, host_and_port, is_loopback_url
 from peer.swarm.client import PeerClient, Request
-from peer.swarm.dialer import Endpoint
+from peer.swarm.dialer import Dialer, Endpoint
 from testkit.logins import peer_id, peer_key
 from testkit.peers.devices import Devices
 from testkit.tls import peer_server_tls
@@ -125,7 +125,7 @@ async def test_a_peer_is_reached_by_its_host_name(devices: Devices, tmp_path: Pa
     (swarm,) = engine.swarms
     endpoint = Endpoint(ada.peer_id, (f"https://localhost:{ada.address.rpartition(':')[2]}",))
 
-    client = PeerClient(tls=ben.internals.session.identity.client_context)
+    client = PeerClient(Dialer(ben.internals.session.identity.client_context))
     request = Request(HELLO_PATH, "", lambda answer: memoryview(bytearray(answer.length)))
     assert (await client.request(endpoint, request)).status == 200
     await client.close()

@@ -8,16 +8,15 @@ import socket
 import sys
 import time
 from collections.abc import AsyncIterator
-from contextlib import closing, suppress
+from contextlib import suppress
 
 import pytest
-from peer.swarm.address_order import answering_first
 
 from cluster.api.tasks import cancel_and_wait
 from peer.strategy.bandwidth import RateLimiter
 from peer.strategy.events import Failure
 from peer.swarm.client import FetchError, PeerClient, Request, Response
-from peer.swarm.dialer import Endpoint
+from peer.swarm.dialer import Dialer, Endpoint
 from testkit.logins import peer_key
 from testkit.network.forgetful_proxy import forgetful_proxy
 from testkit.tls import peer_client_tls, peer_server_tls
@@ -55,7 +54,7 @@ class Peer:
 @pytest.fixture
 async def peer() -> AsyncIterator[tuple[Peer, PeerClient, Endpoint]]:
     tls = peer_client_tls(peer_key("ben"))
-    peer, client = Peer(), PeerClient(tls=lambda: tls)
+    peer, client = Peer(), PeerClient(Dialer(lambda: tls))
     server = await asyncio.start_server(peer.talk, "127.0.0.1", 0, ssl=peer_server_tls(peer_key("ada")))
     port = server.sockets[0].getsockname()[1]
     yield peer, client, Endpoint("p", (f"https://127.0.0.1:{port}",))
@@ -232,36 +231,6 @@ async def test_an_unresponsive_address_does_not_delay_the_next_one(
             assert (await client.request(both, request_into(bytearray(len(BODY))))).status == 200
 
 
-@pytest.mark.parametrize("is_remembered", [True, False])
-async def test_a_better_address_is_tried_once_the_last_used_one_is_forgotten(
-    peer: tuple[Peer, PeerClient, Endpoint], monkeypatch: pytest.MonkeyPatch, is_remembered: bool
-) -> None:
-    monkeypatch.setattr("peer.swarm.client.REMEMBERED_SECONDS", 60 if is_remembered else 0)
-    monkeypatch.setattr("peer.swarm.address_order.HEAD_START_SECONDS", 10)
-    relay, client, endpoint = peer
-    relay.answer = relay.answer.replace(b"OK\r\n", b"OK\r\nConnection: close\r\n", 1)
-    await client.request(endpoint, request_into(bytearray(len(BODY))))
-    await relay.ended.wait()
-    with closing(
-        await asyncio.start_server(Peer().talk, "127.0.0.1", 0, ssl=peer_server_tls(peer_key("ada")))
-    ) as server:
-        direct = f"https://127.0.0.1:{server.sockets[0].getsockname()[1]}"
-        await client.request(Endpoint("p", (direct, *endpoint.addresses)), request_into(bytearray(len(BODY))))
-    assert relay.opened == (2 if is_remembered else 1)
-
-
-async def test_the_last_address_may_take_longer_than_the_head_start(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def accepts(address: str) -> bool:
-        await asyncio.sleep({"private": 3600, "closed": 0, "relay": 0.05}[address])
-        return address == "relay"
-
-    monkeypatch.setattr("peer.swarm.address_order._accepts", accepts)
-    monkeypatch.setattr("peer.swarm.address_order.HEAD_START_SECONDS", 0.001)
-    monkeypatch.setattr("peer.swarm.address_order.LAST_PROBE_SECONDS", 60)
-    ordered = await answering_first(["private", "closed", "relay"])
-    assert ordered == ["relay", "private", "closed"]
-
-
 async def test_the_oldest_idle_connections_are_closed(
     peer: tuple[Peer, PeerClient, Endpoint], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -301,3 +270,15 @@ async def test_one_silent_connection_discards_the_idle_ones(
                     await fetch()
         await fetch()
         assert len(proxy.tried) == 1
+
+
+async def test_requests_share_the_open_connection_while_no_new_one_can_be_made() -> None:
+    peer, tls = Peer(), peer_client_tls(peer_key("ben"))
+    client = PeerClient(Dialer(lambda: tls))
+    server = await asyncio.start_server(peer.talk, "127.0.0.1", 0, ssl=peer_server_tls(peer_key("ada")))
+    endpoint = Endpoint("p", (f"https://127.0.0.1:{server.sockets[0].getsockname()[1]}",))
+    await client.request(endpoint, request_into(bytearray(len(BODY))))
+    server.close()
+    await asyncio.gather(*(client.request(endpoint, request_into(bytearray(len(BODY)))) for _ in range(5)))
+    await client.close()
+    assert (peer.opened, peer.requests) == (1, 6)

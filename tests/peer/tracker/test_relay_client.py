@@ -8,8 +8,7 @@ from collections.abc import AsyncIterator
 from unittest.mock import Mock
 
 from cluster.api import types as t
-from peer.supervision.supervisor import Supervisor
-from peer.supervision.watchdog import Watchdog
+from cluster.api.tasks import cancel_and_wait
 from peer.tracker.relay_client import RelayClient
 from testkit.waiting import until
 
@@ -20,23 +19,26 @@ async def test_a_flood_of_tickets_takes_no_threads_and_few_tasks() -> None:
     is_sent = asyncio.Event()
 
     async def relay_peer(tracker: str, peer_id: str) -> AsyncIterator[t.RelayMessage]:
-        yield t.RelayMessage(address=tracker)
+        yield t.RelayMessage()
         for number in range(TICKETS):
-            yield t.RelayMessage(ticket=f"ticket {number}", caller="192.0.2.1")
+            yield t.RelayMessage(ticket=f"ticket {number}", caller=t.SocketAddress(ip="192.0.2.1", port=1))
             await asyncio.sleep(0)
         is_sent.set()
         await asyncio.Event().wait()
 
     # Once the backlog is full, connections stay pending, as they do for a round trip to a distant tracker.
     with socket.create_server(("127.0.0.1", 0), backlog=1) as listener:
-        client = Mock(trackers=[f"https://127.0.0.1:{listener.getsockname()[1]}"], relay_peer=relay_peer)
+        client = Mock(
+            ranked_trackers=[f"https://127.0.0.1:{listener.getsockname()[1]}"], relay_peer=relay_peer
+        )
         events = Mock(relayed=lambda opened, caller: opened.close())
-        relay = RelayClient(client, "peer", Mock(), events, Supervisor(Watchdog(5.0)))
-        relay.set_enabled(True)
+        relay = RelayClient(client, "peer", events)
+        relay.retry_now()
+        running = asyncio.create_task(relay.run())
         try:
             await is_sent.wait()
             other_work = asyncio.create_task(asyncio.to_thread(int))
             await until(other_work.done, what="work in the default thread pool")
             assert len(asyncio.all_tasks()) < TICKETS // 2
         finally:
-            await relay.stop()
+            await cancel_and_wait(running)

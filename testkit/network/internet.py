@@ -1,0 +1,161 @@
+"""A small internet of network namespaces, with the kinds of routers that homes and offices have.
+
+It needs root and nftables, and is not connected to this machine's real network. It uses public address ranges,
+because Python counts the documentation ranges as private.
+"""
+
+from __future__ import annotations
+
+import itertools
+import os
+import shutil
+import subprocess
+from contextlib import ExitStack
+from dataclasses import replace
+from pathlib import Path
+from typing import Final
+
+from testkit.network.delay_line import delay_line
+from testkit.network.routers import run_on
+from testkit.network_namespaces import Host, Unavailable
+from testkit.processes import Process, wait_until
+
+_RULES: Final = """
+table ip nat {{
+    chain out {{ type nat hook postrouting priority 100; oifname eth0 masquerade {nat}; }}
+    chain in {{ type nat hook prerouting priority -100; }}
+}}
+table inet wall {{
+    chain pass {{ type filter hook forward priority 0; iifname eth0 ct state new ct status & dnat == 0 drop; }}
+    chain own {{ type filter hook input priority 0; iifname eth0 meta l4proto tcp ct state new {unexpected}; }}
+}}
+"""
+_numbers = itertools.count(1)
+
+
+class Internet(ExitStack):
+    """Creates hosts and routers, and deletes them on exit. Raises `Unavailable`."""
+
+    def __init__(self, folder: Path) -> None:
+        if os.geteuid() != 0 or not shutil.which("nft"):
+            raise Unavailable("simulated routers need root and nftables")
+        super().__init__()
+        self.folder = folder
+        self.delay_seconds = (
+            0.0  # The one-way delay of the links to the backbone that are created from now on.
+        )
+        self._last_octets = itertools.count(10)
+        self._subnets: dict[str, str] = {}  # The first three octets of each router's LAN.
+        self.backbone = self._namespace()
+        self._add_lan(self.backbone, "11.77.0")
+        run_on(self.backbone, "ip addr add 2a00:77::1/64 dev lan")
+
+    def host(self, router: Host | None = None) -> Host:
+        """Create a host in a router's LAN, or a public one, which has IPv6 too."""
+        host, router = self._namespace(), router or self.backbone
+        if self.delay_seconds and router is self.backbone:
+            self.enter_context(delay_line(host.name, f"{host.name}x", self.delay_seconds))
+            subprocess.run(["ip", "link", "set", host.name, "netns", router.name], check=True)
+            subprocess.run(
+                ["ip", "link", "set", f"{host.name}x", "netns", host.name, "name", "eth0"], check=True
+            )
+        else:
+            run_on(router, f"ip link add {host.name} type veth peer name eth0 netns {host.name}")
+        run_on(router, f"ip link set {host.name} master lan up")
+        host = self.renumber(host, router)
+        if router is self.backbone:
+            run_on(host, f"ip addr add {ipv6_address(host)}/64 dev eth0; ip route add ::/0 via 2a00:77::1")
+        return host
+
+    def renumber(self, host: Host, router: Host) -> Host:
+        """Give a host an unused address, as DHCP might."""
+        subnet = self._subnets[router.name]
+        address = f"{subnet}.{next(self._last_octets)}"
+        run_on(host, f"ip link set eth0 up; ip -4 addr flush dev eth0; ip addr add {address}/24 dev eth0")
+        run_on(host, f"ip route add default via {subnet}.1")
+        return replace(host, address=address)
+
+    def router(
+        self,
+        uplink: Host | None = None,
+        *,
+        subnet: str = "192.168.1",
+        resets: bool = False,
+        is_symmetric: bool = False,
+    ) -> Host:
+        """Create a NAT router. It drops unexpected packets, unless it `resets` them."""
+        router = self.host(uplink)
+        self._add_lan(router, subnet)
+        run_on(
+            router,
+            "nft -f -",
+            _RULES.format(
+                nat="fully-random" if is_symmetric else "", unexpected="accept" if resets else "drop"
+            ),
+        )
+        return router
+
+    def ipv6_only_host(self) -> Host:
+        """Create a host with a public IPv6 address behind a stateful firewall."""
+        router = self.router()
+        host, prefix = self.host(router), f"2a00:77:{next(self._last_octets)}:"
+        run_on(self.backbone, f"ip route add {prefix}:/64 via {ipv6_address(router)}")
+        run_on(router, f"ip addr add {prefix}:1/64 dev lan")
+        run_on(
+            host,
+            f"ip -4 addr flush dev eth0; ip addr add {prefix}:2/64 dev eth0; ip route add ::/0 via {prefix}:1",
+        )
+        return replace(host, address=f"{prefix}:2")
+
+    def start_proxy(self, router: Host) -> str:
+        """Make a proxy with a password the only way out of a LAN, and only to port 443. Return its URL."""
+        if not shutil.which("tinyproxy"):
+            raise Unavailable("tinyproxy is not installed (Debian: tinyproxy-bin)")
+        drop(router, "iifname lan")
+        settings = self.folder / f"{router.name}.conf"
+        settings.write_text("Port 3128\nConnectPort 443\nMaxClients 200\nBasicAuth office secret\n")
+        proxy = Process(
+            ["tinyproxy", "-d", "-c", str(settings)], settings.with_suffix(".log"), prefix=router.prefix
+        )
+        self.callback(proxy.kill)
+        wait_until(lambda: bool(run_on(router, "ss -Hltn")), 30, "the proxy listens", [proxy])
+        return f"http://office:secret@{self._subnets[router.name]}.1:3128"
+
+    def _namespace(self) -> Host:
+        name = f"ti{os.getpid()}n{next(_numbers)}"
+        subprocess.run(["ip", "netns", "add", name], check=True)
+        self.callback(subprocess.run, ["ip", "netns", "delete", name], check=False)
+        host = Host(name, "", ("ip", "netns", "exec", name))
+        run_on(host, "ip link set lo up; sysctl -qw net.ipv6.conf.default.accept_dad=0")
+        return host
+
+    def _add_lan(self, router: Host, subnet: str) -> None:
+        self._subnets[router.name] = subnet
+        # Without an address of its own, a bridge changes it whenever it gets a port.
+        run_on(
+            router,
+            f"ip link add lan up address 02:00:00:00:00:01 type bridge; ip addr add {subnet}.1/24 dev lan",
+        )
+        run_on(router, "sysctl -qw net.ipv4.ip_forward=1 net.ipv6.conf.all.forwarding=1")
+
+
+def ipv6_address(public_host: Host) -> str:
+    return f"2a00:77::{public_host.address.rpartition('.')[2]}"
+
+
+def drop(router: Host, packets: str) -> None:
+    """Stop forwarding the packets that match an nftables expression."""
+    run_on(router, f"nft insert rule inet wall pass {packets} drop")
+
+
+def forward_port(router: Host, port: int, *hosts: Host) -> None:
+    """Forward a port of a router. With several hosts, the router is a round-robin load balancer."""
+    targets = ", ".join(f"{number} : {host.address}" for number, host in enumerate(hosts))
+    run_on(
+        router,
+        f"nft 'add rule ip nat in iifname eth0 tcp dport {port} dnat to numgen inc mod {len(hosts)} map {{ {targets} }}'",
+    )
+
+
+def limit_upload(host: Host, megabits_per_second: int) -> None:
+    run_on(host, f"tc qdisc replace dev eth0 root tbf rate {megabits_per_second}mbit burst 128k latency 50ms")

@@ -1,0 +1,174 @@
+"""Real daemons exchange files in every kind of network, and directly wherever the routers allow it."""
+
+from __future__ import annotations
+
+import os
+import signal
+import sys
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+import trimaran
+from testkit.cli_users import ROOT, Person
+from testkit.network.internet import Internet, drop, forward_port, limit_upload
+from testkit.network.remote_team import RemoteTeam, download, share_random_file, transfer
+from testkit.network.routers import received_from_outside, run_on
+from testkit.processes import Process, wait_until
+
+long = pytest.mark.long
+
+
+def documented_paths() -> dict[str, list[str]]:
+    """Return the rows of the manual's table, by network."""
+    table = (ROOT / "docs/reference/network.md").read_text().partition("| Network |")[2].partition("\n\n")[0]
+    rows = [[cell.strip() for cell in line.strip("|").split("|")] for line in table.splitlines()[2:]]
+    return {network: paths for network, *paths in rows}
+
+
+def best_path(sharer: Person, downloader: Person) -> str:
+    *_, check = downloader.answer("netcheck", sharer.home.name)
+    return str(next(step["name"] for step in check["steps"] if step["is_ok"]))
+
+
+def paths_in_status(person: Person) -> list[str]:
+    return [peer["path"] for peer in person.answer("status")["peers"]]
+
+
+def done_bytes(person: Person) -> int:
+    return sum(row["done_bytes"] for row in person.answer("transfer", "list"))
+
+
+@pytest.mark.parametrize(
+    "network",
+    [
+        pytest.param(name, marks=() if name in ("resetting NAT", "proxy") else long)
+        for name in documented_paths()
+    ],
+)
+def test_files_travel_both_ways_on_the_documented_paths(internet: Internet, network: str) -> None:
+    team = RemoteTeam(internet)
+    server, home, member = (
+        team.add("server", "public"),
+        team.add("home", "dropping NAT"),
+        team.add("member", network),
+    )
+    pairs = [(server, member), (member, server), (home, member), (member, home)]
+    for sharer, downloader in pairs:
+        transfer(sharer, downloader)
+    with ThreadPoolExecutor() as threads:
+        assert list(threads.map(lambda pair: best_path(*pair), pairs)) == documented_paths()[network]
+
+
+@long
+@pytest.mark.parametrize(
+    ("sharers", "downloaders", "round_trip_ms"),
+    [
+        ("public", "dropping NAT", 0),
+        ("dropping NAT", "public", 0),
+        ("dropping NAT", "dropping NAT", 0),
+        ("dropping NAT", "dropping NAT", 50),
+        ("IPv6 firewall", "IPv6 firewall", 0),
+    ],
+)
+def test_little_of_a_large_download_passes_through_the_tracker(
+    internet: Internet, sharers: str, downloaders: str, round_trip_ms: int
+) -> None:
+    team = RemoteTeam(internet)
+    internet.delay_seconds = round_trip_ms / 4000
+    ana, ben = team.add("ana", sharers), team.add("ben", downloaders)
+    limit_upload(ana.host, 100)
+    result = transfer(ana, ben, 256 << 20)
+    relayed_share = received_from_outside(team.server.host) / result["size_bytes"]
+    print(f"{relayed_share:.1%} through the tracker, in {result['seconds']:.1f} s")
+    assert relayed_share < 0.1
+
+
+@pytest.mark.parametrize("ending", [signal.SIGKILL, pytest.param(signal.SIGSTOP, marks=long)])
+def test_a_punched_download_outlives_the_tracker(internet: Internet, ending: signal.Signals) -> None:
+    team = RemoteTeam(internet)
+    ana, ben = team.add("ana", "dropping NAT"), team.add("ben", "dropping NAT")
+    file = share_random_file(ana, "film", 48 << 20)
+    ana.answer("config", "limit_upload", "1M")
+    with ThreadPoolExecutor() as threads:
+        result = threads.submit(download, ben, file)
+        wait_until(lambda: paths_in_status(ben) == ["punched"], 60, "the download has left the relay")
+        mark = done_bytes(ben) + (4 << 20)
+        wait_until(lambda: done_bytes(ben) > mark, 60, "the relayed requests have ended")
+        team.tracker.send(ending)
+        ana.answer("config", "limit_upload", "0")
+        assert [source["path"] for source in result.result()["sources"]] == ["punched"]
+
+
+@pytest.mark.parametrize(
+    ("network", "path"),
+    [
+        ("dropping NAT", "punched"),
+        pytest.param("public", "reversed", marks=long),
+        pytest.param("symmetric NAT", "relayed", marks=long),
+    ],
+)
+def test_a_removed_member_is_cut_off_during_a_flood_of_tickets(
+    internet: Internet, network: str, path: str
+) -> None:
+    team = RemoteTeam(internet)
+    ana, ben = team.add("ana", "dropping NAT"), team.add("ben", network)
+    share_random_file(ana, "film", 32 << 20)
+    limit_upload(ana.host, 8)
+    internet.callback(ben.start("get", "crew/film", "-o", str(internet.folder / "copy")).kill)
+    wait_until(lambda: paths_in_status(ben) == [path], 60, f"the download is {path}")
+    limit_upload(ana.host, 100)
+    ana.answer("config", "limit_upload", "200K")
+    command = [
+        sys.executable,
+        "-m",
+        "testkit.network.ticket_flood",
+        team.server.host.address,
+        ana.answer("status")["peer_id"],
+    ]
+    flood = Process(
+        command, internet.folder / "flood.log", environment=ana.environment, prefix=internet.host().prefix
+    )
+    internet.callback(flood.kill)
+    wait_until(lambda: "flooding" in flood.output(), 60, "the flood has begun", [flood])
+
+    # A frozen daemon cannot end its download by itself, as an honest one would.
+    os.kill(ben.answer("status")["pid"], signal.SIGSTOP)
+    with trimaran.connect(ana.home) as client:
+        assert any(row.peers for row in client.transfers.list())
+        with ThreadPoolExecutor() as threads:
+            removal = threads.submit(client.members.remove, "crew", "ben")
+            seconds = wait_until(
+                lambda: not any(row.peers for row in client.transfers.list()), 60, "Ben is cut off"
+            )
+            removal.result()
+    print(f"cut off after {seconds:.2f} s")
+
+
+def test_trackers_behind_a_round_robin_load_balancer_forward_circuits(internet: Internet) -> None:
+    balancer = internet.router(subnet="10.5.0")
+    nodes = [internet.host(balancer) for _ in range(3)]
+    team = RemoteTeam(internet, nodes[0], balancer.address)
+    team.add_tracker("n2", nodes[1])
+    team.add_tracker("n3", nodes[2])
+    wait_until(lambda: "may fail: yes" in team.server.run("cluster", "status").stdout, 60, "three voters")
+    forward_port(balancer, 443, *nodes)
+    run_on(
+        balancer, "nft add rule ip nat out iifname eth0 masquerade"
+    )  # The nodes see only the balancer's address.
+    ana, ben = team.add("ana", "dropping NAT"), team.add("ben", "dropping NAT")
+    for result in (transfer(ana, ben), transfer(ben, ana)):
+        assert [source["path"] for source in result["sources"]] == ["relayed"]
+
+
+def test_status_and_netcheck_name_a_black_hole_for_large_packets(internet: Internet) -> None:
+    router = internet.router()
+    team = RemoteTeam(internet, internet.host(router), router.address)
+    forward_port(router, 443, team.server.host)
+    ana = team.add("ana", "public")
+    ana.answer("stop")
+    drop(router, "meta length gt 500")
+    health = ana.answer("status")["trackers_health"]
+    assert "MTU" in health and "invite" not in health
+    checked = ana.run("netcheck")
+    assert checked.returncode == 6 and "failed  TLS" in checked.stdout
