@@ -213,7 +213,7 @@ async def relay_connection(world: World) -> Probe:
     caller.write(sent.read())
     ticket = await anext(message.ticket async for message in messages if message.ticket)
     _, called = await asyncio.open_connection(*host_and_port(world.url))
-    called.write(ticket.encode())
+    called.write(f"TRIMARAN-RELAY {ticket}\n".encode())
     for end in (caller, called):
         world.stack.callback(end.close)
 

@@ -182,6 +182,6 @@ def test_one_of_three_trackers_moves(people: list[Person], tmp_path: Path) -> No
     dan.answer("share", str(tmp_path / "song"), "--group", "crew")
     wait_for(
         "Dan has a relay",
-        lambda: "by relay, through https://10.77.0.77" in dan.answer("status")["reachability"],
+        lambda: dan.answer("status")["reachable"],
     )
     ana.answer("get", "crew/song", "-o", str(tmp_path / "got"))
