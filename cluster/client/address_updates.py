@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import ssl
-from collections.abc import Collection, Iterable
+from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from pathlib import Path
 from typing import Annotated, Final
@@ -20,7 +20,6 @@ import msgspec
 from cluster.api.decoding import DECODE_ERRORS
 from cluster.api.network.addresses import host_and_port
 from cluster.api.network.peer_session import peer_session
-from cluster.api.signatures import signer_of
 from cluster.api.types import Status, StatusResponse
 from cluster.client.http_exchange import Exchange, Succeeded, encode_request, exact_timeout
 from cluster.client.latest_position import LatestPosition
@@ -84,22 +83,20 @@ async def read_urls(content: aiohttp.StreamReader, size_bytes: int | None) -> Tr
     return body
 
 
-def is_successor(key: str, handover: str, node_keys: Collection[str]) -> bool:
-    """Return whether one of the nodes with `node_keys` has handed over to the node with the fingerprint `key`."""
-    return signer_of(handover, "handover", key) in node_keys
-
-
 async def fetch_node_status(
-    urls: Collection[str], ca: Path, node_keys: Collection[str]
+    urls: Collection[str], ca: Path, node_keys: Collection[str], is_successor: Callable[[str, str], bool]
 ) -> StatusResponse | None:
-    """Query all URLs, and return the status from a node with one of these keys or from its successor, or None."""
+    """Query all URLs, and return the status from a node with one of these keys or from its successor, or None.
+
+    `is_successor` is called with the key fingerprint and the handover of an unknown node.
+    """
     statuses = await _fetch_statuses(urls, ca, node_keys)
     if not statuses:
         # A removed node can answer too, so these responses count only for their signatures.
         successors = [
             key
             for status in await _fetch_statuses(urls, ca, None)
-            if is_successor(key := _key_of_sender(status), status.handover, node_keys)
+            if is_successor(key := _key_of_sender(status), status.handover)
         ]
         statuses = await _fetch_statuses(urls, ca, successors) if successors else []
     return next(iter(statuses), None)

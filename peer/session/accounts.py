@@ -11,6 +11,8 @@ import contextlib
 import logging
 from typing import Final
 
+import msgspec
+
 from cluster.api.device import device_name
 from cluster.api.invite_links import parse_access_key
 from cluster.api.logins import Login, new_login
@@ -104,6 +106,8 @@ class AccountSession:
         if cluster is None:
             return  # The home has not logged in to this cluster yet.
         discovered = _cluster_of(cluster.user, trackers, status)
+        former_keys = {*cluster.former_node_keys, *cluster.node_keys} - set(discovered.node_keys)
+        discovered = msgspec.structs.replace(discovered, former_node_keys=tuple(sorted(former_keys)))
         try:
             if discovered != cluster:
                 await asyncio.to_thread(discovered.save, self._home.folder)

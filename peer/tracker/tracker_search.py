@@ -10,6 +10,7 @@ import logging
 import random
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
@@ -19,12 +20,12 @@ from aiohttp import web
 
 from cluster.api import certificates
 from cluster.api.network.lan import find_nodes
+from cluster.api.signatures import signer_of
 from cluster.client.address_updates import (
     URLS_MAX,
     TrackerUrls,
     call_daemon,
     fetch_node_status,
-    is_successor,
     read_urls,
 )
 from cluster.client.client import TrackerClient
@@ -54,9 +55,21 @@ class TrackerSearch:
     async def _cluster(self) -> HomeCluster:
         return await asyncio.to_thread(load_cluster, self._home) or HomeCluster(user="", trackers=())
 
+    def _is_successor(self, cluster: HomeCluster, key: str, handover: str) -> bool:
+        """Return whether a known node has handed over to the node with this key fingerprint.
+
+        The signature outlives an abandoned take-over, so anything that the trackers say or have said overrides it.
+        """
+        if not self._agent.trackers_unreachable or key in cluster.former_node_keys:
+            return False
+        return signer_of(handover, "handover", key) in cluster.node_keys
+
     async def _verify_and_adopt(self, urls: list[str]) -> bool:
         """Adopt the addresses that a known node at one of `urls` reports. Return whether one responded."""
-        status = await fetch_node_status(urls, self._ca, (await self._cluster()).node_keys)
+        cluster = await self._cluster()
+        status = await fetch_node_status(
+            urls, self._ca, cluster.node_keys, partial(self._is_successor, cluster)
+        )
         if status is not None:
             log.info("the tracker %s has moved to %s", status.node, ", ".join(status.addresses))
             await self._client.update_from_status(status)
@@ -106,8 +119,8 @@ class TrackerSearch:
             update = await read_urls(request.content, request.content_length)
         except ValueError:
             return web.Response(status=400)
-        key, node_keys = certificates.key_fingerprint(caller.public_key()), (await self._cluster()).node_keys
-        if key not in node_keys and not is_successor(key, update.handover, node_keys):
+        key, cluster = certificates.key_fingerprint(caller.public_key()), await self._cluster()
+        if key not in cluster.node_keys and not self._is_successor(cluster, key, update.handover):
             return web.Response(status=403)
         urls = update.trackers
         if not self._knows(urls):
