@@ -21,6 +21,7 @@ from yarl import URL
 
 from cluster.api.network.addresses import is_ip_address, is_private
 from cluster.api.network.dialing import open_directly, open_through_proxy
+from cluster.api.network.lifo_connector import tracker_dialer
 from cluster.api.network.peer_session import SingleUseConnector, peer_session
 from cluster.api.network.proxy import describe_proxy, proxy_for
 from cluster.api.network.resolver import CachingResolver
@@ -156,7 +157,10 @@ class _Diagnosis:
 
     async def _check_certificate(self, tls: ssl.SSLContext) -> bool:
         try:
-            async with asyncio.timeout(2 * self._seconds), peer_session() as http:
+            async with (
+                asyncio.timeout(2 * self._seconds),
+                peer_session(SingleUseConnector(tracker_dialer())) as http,
+            ):
                 (await http.get(self._url, ssl=tls, allow_redirects=False)).close()
         except (aiohttp.ClientError, OSError) as error:
             hint = "A wrong clock, another cluster, or a proxy or load balancer that decrypts TLS can cause that."

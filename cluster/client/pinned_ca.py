@@ -15,8 +15,7 @@ import aiohttp
 from cluster.api.certificate_authority import certificate_to_pem
 from cluster.api.certificates import CertificateError, parse_certificate
 from cluster.api.invite_links import InviteLink, ca_pin_from_pem
-from cluster.api.network.lifo_connector import LifoConnector, url_dialer
-from cluster.api.network.resolver import CachingResolver
+from cluster.api.network.lifo_connector import LifoConnector, tracker_dialer
 from cluster.api.tasks import cancel_and_wait
 from cluster.client.diagnosis import check_tracker, describe_failure
 from cluster.client.errors import Unavailable
@@ -56,7 +55,7 @@ async def fetch_ca(link: InviteLink) -> bytes:
     try:
         async with (
             aiohttp.ClientSession(
-                connector=LifoConnector(url_dialer(CachingResolver())),
+                connector=LifoConnector(tracker_dialer()),
                 timeout=exact_timeout(SECONDS_MAX),
                 auto_decompress=False,
                 skip_auto_headers=["Accept-Encoding"],

@@ -16,8 +16,7 @@ from urllib.parse import urlsplit
 import aiohttp
 
 from cluster.api.logins import Login
-from cluster.api.network.lifo_connector import LifoConnector, url_dialer
-from cluster.api.network.resolver import CachingResolver
+from cluster.api.network.lifo_connector import LifoConnector, tracker_dialer
 from cluster.api.tasks import cancel_and_wait
 from cluster.api.types import Status, StatusResponse, WatchMessage
 from cluster.client.candidates import Candidates
@@ -93,7 +92,7 @@ class TrackerPool:
         self.candidates = Candidates(urls, jitter)
         self._set_discovered(discovered)
         self.trusted_ca = TrustedCa(ca, client_certificate)
-        self.connector = LifoConnector(url_dialer(CachingResolver()), keepalive_timeout=30.0)
+        self.connector = LifoConnector(tracker_dialer(), keepalive_timeout=30.0)
         self._http = aiohttp.ClientSession(
             connector=self.connector,
             cookie_jar=aiohttp.DummyCookieJar(),

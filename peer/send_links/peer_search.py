@@ -15,8 +15,7 @@ from typing import Any, Final, TypeAlias
 
 from cluster.api.certificates import remote_peer_id
 from cluster.api.network.addresses import host_and_port
-from cluster.api.network.dialing import open_socket
-from cluster.api.network.resolver import resolve_untrusted
+from cluster.api.network.dialing import open_peer_socket
 from cluster.api.tasks import cancel_and_wait, wait_for_event
 from cluster.api.types import SwarmPeer
 from peer.send_links.keys import SendLinkKeys
@@ -103,7 +102,7 @@ class PeerSearch:
         try:
             host, port = host_and_port(address)
             async with asyncio.timeout(CONNECT_SECONDS_MAX):
-                opened = await open_socket(host, port, resolve_untrusted)
+                opened = await open_peer_socket(host, port)
                 _, writer = await asyncio.open_connection(
                     sock=opened, ssl=self.context(), server_hostname=host
                 )

@@ -28,9 +28,9 @@ from msgspec import Struct
 from cluster.api.network.abort import abort
 from cluster.api.network.addresses import host_and_port, is_private
 from cluster.api.network.backoff import backoff_seconds
-from cluster.api.network.dialing import HEAD_START_SECONDS, open_socket, race
+from cluster.api.network.dialing import HEAD_START_SECONDS, open_peer_socket, open_socket, race
 from cluster.api.network.lifo_connector import Handshake
-from cluster.api.network.resolver import CachingResolver, preferring, resolve_untrusted
+from cluster.api.network.resolver import CachingResolver, preferring
 from cluster.api.tasks import cancel_and_wait
 from peer.caches import evict_oldest
 from peer.swarm.connection_errors import describe_connection_failure
@@ -243,7 +243,7 @@ class Dialer:
 
     async def _open(self, call: Call, route: Route) -> socket.socket:
         if route.path is NetworkPath.DIRECT:
-            return await open_socket(*host_and_port(route.url), resolve_untrusted)
+            return await open_peer_socket(*host_and_port(route.url))
         if route.technique is None:
             # In a rendezvous, the target dials the address that the tracker sees, so it must have that family.
             resolve = preferring(

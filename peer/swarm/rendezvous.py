@@ -28,18 +28,17 @@ from msgspec import Meta, Struct
 
 from cluster.api.decoding import DECODE_ERRORS
 from cluster.api.network.acceptor import parse_ip, until_readable
-from cluster.api.network.addresses import host_and_port, is_ip_address
+from cluster.api.network.addresses import host_and_port, is_ip_address, is_private
 from cluster.api.network.dialing import (
     HEAD_START_SECONDS,
     closed_on_error,
     connect_to_ip,
-    open_socket,
+    open_peer_socket,
     race,
     receive_exactly,
     share_port,
 )
 from cluster.api.network.peer_session import SingleUseConnector, peer_session
-from cluster.api.network.resolver import resolve_untrusted
 from cluster.api.tasks import TaskSet, cancel_and_wait
 from cluster.api.types import SocketAddress
 from peer.swarm.authorization import RequestRejectedError
@@ -163,8 +162,8 @@ class RendezvousCaller:
             raise ConnectionError(describe_connection_failure(error)) from error
         except (*DECODE_ERRORS, asyncio.IncompleteReadError) as error:
             raise ConnectionError("its response is not understood") from error
-        if not is_ip_address(target.ip) or "%" in target.ip:
-            raise ConnectionError("its response has no IP address")
+        if not _is_remote(target.ip):
+            raise ConnectionError("the tracker does not see its address, because it runs on that device")
         return target
 
 
@@ -221,19 +220,29 @@ def may_dial(caller_ip: str, target_ip: str, local_ip: str, technique: Technique
     """
     caller, target = parse_ip(caller_ip), parse_ip(target_ip)
     # An address that both peers have is that of a load balancer, a proxy or their common router.
-    if caller == target or caller.is_loopback or caller.is_link_local:
+    if caller == target or not _is_remote(caller_ip):
         return False
-    if caller.is_global:
+    if not is_private(caller_ip):
         return True
     # Behind a NAT, a private address belongs to another host than in the tracker's network. Even without one, it may be
     # that of a gateway, on which the caller must not choose a port.
     return target == parse_ip(local_ip) and technique is not Technique.REVERSAL
 
 
+def _is_remote(text: str) -> bool:
+    """Return whether the text is an IP address that a router could lead to."""
+    if not is_ip_address(text) or "%" in text:
+        return False
+    address = parse_ip(text)
+    return not (
+        address.is_loopback or address.is_link_local or address.is_unspecified or address.is_multicast
+    )
+
+
 async def _connect_back(ip: str, body: RendezvousBody) -> socket.socket:
     if not body.ports:
         raise ConnectionRefusedError("the caller has no port")
-    attempts = [partial(open_socket, ip, port, resolve_untrusted) for port in body.ports]
+    attempts = [partial(open_peer_socket, ip, port) for port in body.ports]
     with closed_on_error(await race(attempts, HEAD_START_SECONDS, socket.socket.close)) as opened:
         await asyncio.get_running_loop().sock_sendall(opened, _greeting(body.secret))
     return opened

@@ -8,12 +8,14 @@ received from the network must therefore pass `host_and_port` before it is diall
 from __future__ import annotations
 
 import re
-from ipaddress import IPv6Address, ip_address
+from ipaddress import IPv4Address, IPv6Address, IPv6Network, ip_address
 from typing import Final
 from urllib.parse import urlsplit
 
 HELLO_PATH: Final = "/v1/hello"  # Returns the peer's id. Needs no token.
 
+# These IPv6 addresses stand for the IPv4 address in their last bytes (RFC 4291, RFC 6052).
+_EMBEDDED_IPV4: Final = (IPv6Network("::/96"), IPv6Network("::ffff:0:0/96"), IPv6Network("64:ff9b::/96"))
 _ADDRESS: Final = re.compile(
     r"https://(?:(?P<host>[A-Za-z0-9._-]{1,253})|\[(?P<ipv6>[0-9A-Fa-f:.]{2,45})\])(?::(?P<port>[0-9]{1,5}))?"
 )
@@ -52,7 +54,12 @@ def is_ip_address(host: str) -> bool:
 
 def is_private(host: str) -> bool:
     """Return whether `host` is an IP address that the internet does not route. A host name is not private."""
-    return is_ip_address(host) and not ip_address(host).is_global
+    if not is_ip_address(host):
+        return False
+    address = ip_address(host)
+    if any(address in network for network in _EMBEDDED_IPV4):
+        address = IPv4Address(address.packed[-4:])
+    return not address.is_global
 
 
 def is_private_url(url: str) -> bool:

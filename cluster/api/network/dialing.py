@@ -12,7 +12,7 @@ from typing import Any, Final, TypeVar
 
 from cluster.api.network.addresses import is_private
 from cluster.api.network.proxy import ProxyFailedError, describe_proxy, open_tunnel, proxy_for
-from cluster.api.network.resolver import Resolver
+from cluster.api.network.resolver import Resolver, resolve_untrusted
 
 T = TypeVar("T")
 
@@ -60,10 +60,10 @@ async def race(
 
 
 async def open_socket(host: str, port: int, resolve: Resolver) -> socket.socket:
-    """Return a connected, non-blocking socket. Raises `OSError`. The caller must set a timeout.
+    """Return a non-blocking socket to a trusted address, such as a tracker's. Raises `OSError`. The caller must set a timeout.
 
     If there is a proxy, a direct connection is the fallback, because a laptop's daemon outlives its stay in the office.
-    For a private address the order is reversed, so that transfers within the office stay there.
+    For a private address the order is reversed, so that connections within the office stay there.
     """
     direct = partial(open_directly, host, port, resolve)
     proxied = partial(open_through_proxy, host, port, resolve)
@@ -75,6 +75,18 @@ async def open_socket(host: str, port: int, resolve: Resolver) -> socket.socket:
     if is_private(host):
         return await race([direct, proxied], HEAD_START_SECONDS, socket.socket.close)
     return await race([proxied, direct], PROXY_HEAD_START_SECONDS, socket.socket.close)
+
+
+async def open_peer_socket(host: str, port: int) -> socket.socket:
+    """Like `open_socket`, but for an address that a member has chosen.
+
+    The proxy gets only public IP addresses, because it can reach private hosts that this device cannot.
+    """
+    attempts = [
+        partial(open_directly if is_private(ip) else open_socket, ip, port, resolve_untrusted)
+        for ip in await resolve_untrusted(host)
+    ]
+    return await race(attempts, HEAD_START_SECONDS, socket.socket.close)
 
 
 async def open_directly(host: str, port: int, resolve: Resolver) -> socket.socket:

@@ -16,7 +16,7 @@ from aiohttp.connector import Connection
 
 from cluster.api.network.abort import abort, keep_abortable
 from cluster.api.network.dialing import open_socket
-from cluster.api.network.resolver import Resolver
+from cluster.api.network.resolver import CachingResolver
 
 # Performs a request's TLS handshake on a connected socket, which it takes over. Raises `OSError`.
 Handshake: TypeAlias = Callable[[socket.socket], Awaitable[ResponseHandler]]
@@ -24,8 +24,9 @@ Handshake: TypeAlias = Callable[[socket.socket], Awaitable[ResponseHandler]]
 Dial: TypeAlias = Callable[[aiohttp.ClientRequest, Handshake], Awaitable[ResponseHandler]]
 
 
-def url_dialer(resolve: Resolver) -> Dial:
-    """Return a `Dial` that connects to the host in a request's URL."""
+def tracker_dialer() -> Dial:
+    """Return a `Dial` that connects to the trusted host in a request's URL."""
+    resolve = CachingResolver()
 
     async def dial(request: aiohttp.ClientRequest, handshake: Handshake) -> ResponseHandler:
         assert request.port is not None

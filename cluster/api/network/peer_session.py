@@ -5,11 +5,12 @@ from __future__ import annotations
 from typing import Any
 
 import aiohttp
+from aiohttp.client_proto import ResponseHandler
 from aiohttp.connector import Connection
 
 from cluster.api.network.abort import abort
-from cluster.api.network.lifo_connector import Dial, LifoConnector, url_dialer
-from cluster.api.network.resolver import resolve_untrusted
+from cluster.api.network.dialing import open_peer_socket
+from cluster.api.network.lifo_connector import Dial, Handshake, LifoConnector
 
 
 def peer_session(connector: LifoConnector | None = None, **options: Any) -> aiohttp.ClientSession:
@@ -19,7 +20,7 @@ def peer_session(connector: LifoConnector | None = None, **options: Any) -> aioh
     to `aiohttp.ClientSession`.
     """
     session = aiohttp.ClientSession(
-        connector=connector or SingleUseConnector(url_dialer(resolve_untrusted)),
+        connector=connector or SingleUseConnector(_dial_url),
         cookie_jar=aiohttp.DummyCookieJar(),
         auto_decompress=False,
         max_headers=32,
@@ -30,6 +31,11 @@ def peer_session(connector: LifoConnector | None = None, **options: Any) -> aioh
     # aiohttp would repeat an aborted GET request. It has no public setting for that.
     session._retry_connection = False
     return session
+
+
+async def _dial_url(request: aiohttp.ClientRequest, handshake: Handshake) -> ResponseHandler:
+    assert request.port is not None
+    return await handshake(await open_peer_socket(request.host, request.port))
 
 
 class SingleUseConnector(LifoConnector):

@@ -7,7 +7,7 @@ import socket
 
 import pytest
 
-from cluster.api.network.dialing import open_socket, race
+from cluster.api.network.dialing import open_peer_socket, open_socket, race
 from cluster.api.network.proxy import ProxyFailedError, proxy_for
 from testkit.waiting import until
 
@@ -48,3 +48,16 @@ async def test_a_broken_proxy_is_bypassed_or_named_without_its_password(
     with pytest.raises(ProxyFailedError) as raised:
         await open_socket("tracker.example", port, resolve)
     assert "secret" not in str(raised.value)
+
+
+@pytest.mark.parametrize("host", ["127.1", "2130706433", "0.0.0.0", "::ffff:127.0.0.1"])
+async def test_a_member_cannot_reach_private_hosts_through_the_proxy(
+    monkeypatch: pytest.MonkeyPatch, host: str
+) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as proxy:
+        proxy.setblocking(False)
+        monkeypatch.setenv("https_proxy", f"http://127.0.0.1:{proxy.getsockname()[1]}")
+        with pytest.raises(OSError, match="Errno"):
+            await open_peer_socket(host, 1)
+        with pytest.raises(BlockingIOError):
+            proxy.accept()
