@@ -4,7 +4,7 @@ No node records where the others' peers are. It asks all of them at once, on the
 
 1. It sends `TRIMARAN-FIND KEY`, where the key is a peer id or a ticket.
 2. The node that has the key answers with a nonce. The others close the connection.
-3. It sends the client's address, signed together with the nonce, and then the client's bytes.
+3. It sends the client's address, signed together with the nonce, the key and that node's id, and then the client's bytes.
 
 The signature is needed because the target peer may dial that address.
 """
@@ -47,20 +47,22 @@ class Forwarding:
         queries = [partial(self._ask, node, key) for node in self._other_nodes()]
         if not queries:
             raise ConnectionRefusedError("there is no other node")
-        opened, nonce = await race(queries, 0, lambda answer: answer[0].close())
+        opened, challenge = await race(queries, 0, lambda answer: answer[0].close())
         with closed_on_error(opened):
             address = f"{client.ip} {client.port}"
-            header = f"{self._authority.sign('forwarding', f'{nonce.hex()} {address}')} {address}"
+            header = f"{self._authority.sign('forwarding', f'{challenge} {address}')} {address}"
             await asyncio.get_running_loop().sock_sendall(opened, header.encode().ljust(_HEADER_BYTES))
         return opened
 
-    async def accept(self, connection: socket.socket) -> t.SocketAddress:
+    async def accept(self, connection: socket.socket, key: str) -> t.SocketAddress:
         """Answer a query that has been read already, and return the address of the forwarded client."""
         nonce = secrets.token_bytes(_NONCE_BYTES)
         await asyncio.get_running_loop().sock_sendall(connection, nonce)
         header = await receive_exactly(connection, _HEADER_BYTES)
         signature, _, address = header.decode(errors="replace").rstrip().partition(" ")
-        signer = signer_of(signature, "forwarding", f"{nonce.hex()} {address}")
+        signer = signer_of(
+            signature, "forwarding", f"{_challenge(nonce, key, self._consensus.node_id)} {address}"
+        )
         if all(node.key_fingerprint != signer for node in self._other_nodes()):
             raise ConnectionAbortedError("the connection was not forwarded by a node")
         ip, port = address.split()
@@ -73,7 +75,12 @@ class Forwarding:
             if node.info.node_id != self._consensus.node_id
         ]
 
-    async def _ask(self, node: NodeInfo, key: str) -> tuple[socket.socket, bytes]:
+    async def _ask(self, node: NodeInfo, key: str) -> tuple[socket.socket, str]:
         with closed_on_error(await open_directly(*host_and_port(node.http), self._resolve)) as opened:
             await asyncio.get_running_loop().sock_sendall(opened, f"TRIMARAN-FIND {key}\n".encode())
-            return opened, await receive_exactly(opened, _NONCE_BYTES)
+            return opened, _challenge(await receive_exactly(opened, _NONCE_BYTES), key, node.node_id)
+
+
+def _challenge(nonce: bytes, key: str, node_id: str) -> str:
+    """Return the text that binds a signature to one query, so that whoever has a node's old address cannot reuse it."""
+    return f"{nonce.hex()} {key} {node_id}"

@@ -120,6 +120,8 @@ class Relay:
         self._circuits: dict[_Circuit, WaitingPeer] = {}
         # The connections that were passed on to another node, which applies the quotas.
         self._forwarded = TaskSet()
+        # Lookups have their own slots, so that invented keys cannot evict a transfer.
+        self._lookup_slots: ConnectionSlots[_Circuit] = ConnectionSlots(max(1, connections_max // 2))
         self._forwarded_slots: ConnectionSlots[_Circuit] = ConnectionSlots(max(1, connections_max))
 
     def stop(self) -> None:
@@ -198,12 +200,12 @@ class Relay:
         greeting = await _peek_greeting(connection)
         if query := QUERY.fullmatch(greeting):
             connection.recv(len(greeting))
-            if not self._has(query[1].decode()):
+            if not self._has(key := query[1].decode()):
                 raise ConnectionRefusedError("this node does not have the peer or ticket")
-            client = await self._forwarding.accept(connection)
+            client = await self._forwarding.accept(connection, key)
             greeting = await _peek_greeting(connection)
             # A connection is forwarded only once, so that it cannot loop.
-            if not self._has(key := _key_in(greeting)):
+            if _key_in(greeting) != key or not self._has(key):
                 raise ConnectionRefusedError("the peer or ticket is gone")
         elif key := _key_in(greeting):
             client = t.SocketAddress(ip=unmap_ipv4(address), port=connection.getpeername()[1])
@@ -225,19 +227,24 @@ class Relay:
         return key in self._peers and self._peers[key].is_connected()
 
     def _start_forwarding(self, connection: socket.socket, client: t.SocketAddress, key: str) -> None:
+        def take_slot(slots: ConnectionSlots[_Circuit]) -> None:
+            task.add_done_callback(slots.release)
+            if (evicted := slots.take(task, client_network(client.ip))) is not None:
+                evicted.cancel()
+
         async def forward() -> None:
             with suppress(OSError):
                 async with asyncio.timeout(GREETING_SECONDS):
                     node = await self._forwarding.find(key, client)
+                self._lookup_slots.release(task)
+                take_slot(self._forwarded_slots)
                 with node:
                     # Without a pause, a fast transfer would never yield to the event loop.
                     await _copy_both_ways(connection, node, lambda _: asyncio.sleep(0))
 
         task = self._forwarded.start(forward())
         task.add_done_callback(lambda _: connection.close())
-        task.add_done_callback(self._forwarded_slots.release)
-        if (evicted := self._forwarded_slots.take(task, client_network(client.ip))) is not None:
-            evicted.cancel()
+        take_slot(self._lookup_slots)
 
     def _open_circuit(self, caller: socket.socket, address: t.SocketAddress, peer: WaitingPeer) -> None:
         """Start a circuit from `caller` to a waiting peer.

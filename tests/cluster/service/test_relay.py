@@ -158,7 +158,7 @@ async def test_a_user_over_the_daily_quota_is_rejected(tmp_path: Path) -> None:
             pass
 
 
-@pytest.mark.parametrize("forgery", [None, "key", "nonce", "address"])
+@pytest.mark.parametrize("forgery", [None, "key", "nonce", "address", "recipient"])
 async def test_only_a_node_can_state_the_address_of_a_caller(tmp_path: Path, forgery: str | None) -> None:
     async with running(tmp_path) as (relay, _):
         ours, theirs = socket.socketpair()
@@ -168,7 +168,8 @@ async def test_only_a_node_can_state_the_address_of_a_caller(tmp_path: Path, for
             receiving = asyncio.create_task(relay.receive(theirs, "198.51.100.7"))
             nonce = (await received(ours))[:: -1 if forgery == "nonce" else 1]
             key = certificates.new_key() if forgery == "key" else OTHER_NODES_KEY
-            signature = signatures.sign(key, "forwarding", f"{nonce.hex()} 203.0.113.9 80")
+            recipient = "n3" if forgery == "recipient" else "n1"
+            signature = signatures.sign(key, "forwarding", f"{nonce.hex()} {ADAS} {recipient} 203.0.113.9 80")
             address = "10.0.0.1 80" if forgery == "address" else "203.0.113.9 80"
             ours.sendall(f"{signature} {address}".encode().ljust(320) + client_hello(ADAS))
             await receiving
