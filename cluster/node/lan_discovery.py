@@ -35,7 +35,7 @@ class LanDiscovery:
         try:
             while True:
                 hosts = [] if self._may_be_clone() else await asyncio.to_thread(local_ip_addresses)
-                if published != (self._own_keys(), hosts):
+                if published != (self._own_keys(), hosts) or (responder and responder.done()):
                     await cancel_and_wait(responder)
                     published = self._own_keys(), hosts
                     if hosts:

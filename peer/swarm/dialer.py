@@ -239,6 +239,9 @@ class Dialer:
                 with suppress(ConnectionError):
                     winner, opened = await race(attempts, head_start_seconds, lambda loser: loser[1].close())
                     return await step(winner, handshake(opened))
+                # Addresses that accept a connection and then stay silent must leave time for the relay.
+                if deadline - self._loop.time() < DIAL_SECONDS - STEP_SECONDS:
+                    routes.sort(key=lambda route: route.path is not NetworkPath.RELAYED)
         raise ConnectionError(_summarize(failures))
 
     async def _open(self, call: Call, route: Route) -> socket.socket:

@@ -17,7 +17,7 @@ import ssl
 from collections import Counter
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import StrEnum
 from functools import partial
 from typing import Annotated, Final
@@ -53,6 +53,7 @@ CALLER_HEAD_START_SECONDS: Final = 0.3
 # Each attempt counts for `CONNECT_SECONDS`, even if it ends sooner, so these limit the rate too.
 ATTEMPTS_PER_USER_MAX: Final = 64
 ATTEMPTS_MAX: Final = 256
+FIRST_BYTE_SECONDS: Final = 10.0  # The same as for any other incoming connection.
 PORTS_MAX: Final = 2  # A peer has its own port, and perhaps one on its router.
 _GREETING_PREFIX: Final = b"TRIMARAN-REVERSE "
 
@@ -82,7 +83,8 @@ class Circuit:
     """The sources of a circuit's two connections, as the tracker has told the target."""
 
     caller: SocketAddress
-    target: SocketAddress | None = None  # This arrives during the TLS handshake.
+    # This usually arrives during the TLS handshake.
+    target: asyncio.Future[SocketAddress] = field(default_factory=asyncio.Future)
 
 
 @dataclass(eq=False)
@@ -98,7 +100,7 @@ class RendezvousCaller:
     ) -> socket.socket:
         """Turn a new connection to a tracker into a direct one to a peer, before its TLS handshake.
 
-        `relay` is always closed. Raises `OSError`. The caller must set a timeout.
+        This takes over `relay`. Raises `OSError`. The caller must set a timeout.
         """
         if technique is Technique.REVERSAL:
             return await self._reverse(relay, peer_id, token)
@@ -112,7 +114,7 @@ class RendezvousCaller:
         """Take over an incoming connection if it answers a rendezvous, and return whether so. Raises `OSError`."""
         if not self._reversals:
             return False
-        await until_readable(accepted, CONNECT_SECONDS)
+        await until_readable(accepted, FIRST_BYTE_SECONDS)
         if accepted.recv(1, socket.MSG_PEEK) != _GREETING_PREFIX[:1]:
             return False
         async with asyncio.timeout(CONNECT_SECONDS):
@@ -174,8 +176,10 @@ class RendezvousTarget:
         self._serve = serve
         self._tasks = TaskSet()
         self._attempts: Counter[str] = Counter()  # By user.
+        self._is_stopped = False
 
     async def stop(self) -> None:
+        self._is_stopped = True
         await cancel_and_wait(*self._tasks)
 
     async def answer(
@@ -185,18 +189,20 @@ class RendezvousTarget:
 
         `relay` is the socket on which the request has arrived.
         """
+        async with asyncio.timeout(CONNECT_SECONDS):
+            target = await asyncio.shield(circuit.target)
         source = share_port(relay)
-        if circuit.target is None or not may_dial(
-            circuit.caller.ip, circuit.target.ip, source[0], body.technique
-        ):
+        if not may_dial(circuit.caller.ip, target.ip, source[0], body.technique):
             raise RequestRejectedError(421, "no-address", "The tracker has not seen a usable address.")
+        if self._is_stopped:
+            raise ConnectionAbortedError("this peer is stopping")
         if self._attempts[user] >= ATTEMPTS_PER_USER_MAX or self._attempts.total() >= ATTEMPTS_MAX:
             raise RequestRejectedError(429, "busy", "Too many direct connections are being opened.")
         self._attempts[user] += 1
         asyncio.get_running_loop().call_later(CONNECT_SECONDS, self._release, user)
         self._tasks.start(self._dial(circuit.caller, source, body))
         await asyncio.sleep(0)  # This lets the SYN leave before the response.
-        return circuit.target
+        return target
 
     def _release(self, user: str) -> None:
         self._attempts -= Counter([user])  # Subtracting a `Counter` drops the zero counts.

@@ -120,8 +120,8 @@ class RelayClient:
                 self._disabled.discard(tracker)
                 if message.caller is not None:
                     self._start_connecting(tracker, message.ticket, message.caller)
-                elif (circuit := self._circuits.pop(message.ticket, None)) is not None:
-                    circuit.target = message.target
+                elif message.target and (circuit := self._circuits.pop(message.ticket, None)):
+                    circuit.target.set_result(message.target)
 
     def _start_connecting(self, tracker: str, ticket: str, caller: t.SocketAddress) -> None:
         """Start to claim an incoming connection. At the limit, the network with the most attempts loses one."""

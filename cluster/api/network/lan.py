@@ -20,11 +20,15 @@ from cluster.api.network.own_addresses import HOSTS_MAX, is_in_local_subnet
 log = logging.getLogger("trimaran.lan")
 
 SERVICE: Final = "_trimaran._tcp.local."
+RETRY_SECONDS: Final = 60.0
 ANSWER_MS: Final = 2000
 
 
 async def answer_queries(key_fingerprints: Collection[str], hosts: Sequence[str], port: int) -> None:
-    """Answer the queries for these node keys until cancelled, without announcing anything. Errors are logged."""
+    """Answer the queries for these node keys until cancelled, without announcing anything.
+
+    After an error, this logs it, pauses and returns.
+    """
     from zeroconf import Error, ServiceInfo  # noqa: PLC0415
     from zeroconf.asyncio import AsyncZeroconf  # noqa: PLC0415
 
@@ -42,6 +46,7 @@ async def answer_queries(key_fingerprints: Collection[str], hosts: Sequence[str]
                 mdns.zeroconf.registry.async_remove(mdns.zeroconf.registry.async_get_service_infos())
     except (OSError, RuntimeError, Error) as error:
         log.warning("this tracker cannot be discovered in the local network: %s", error)
+        await asyncio.sleep(RETRY_SECONDS)
 
 
 async def find_nodes(key_fingerprints: Collection[str]) -> dict[str, list[str]]:

@@ -41,12 +41,13 @@ async def test_reversals_hide_the_secret_and_are_limited_for_each_user(
         writer.close()
 
     target = RendezvousTarget(lambda opened, *_: opened.close())
-    here = SocketAddress(ip="127.0.0.1", port=1)
+    circuit = Circuit(SocketAddress(ip="127.0.0.1", port=1))
+    circuit.target.set_result(circuit.caller)
     async with await asyncio.start_server(record, "127.0.0.1", 0) as victim:
         body = RendezvousBody(Technique.REVERSAL, [victim.sockets[0].getsockname()[1]], b"\nFLUSHALL\n")
         with socket.socket() as relay:
             for user in ("mal", "ben"):
-                await target.answer(Circuit(here, here), relay, user, body)
+                await target.answer(circuit, relay, user, body)
                 assert b"FLUSHALL" not in await received.get()
                 with pytest.raises(RequestRejectedError, match="Too many"):
-                    await target.answer(Circuit(here, here), relay, user, body)
+                    await target.answer(circuit, relay, user, body)
