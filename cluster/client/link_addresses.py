@@ -29,8 +29,8 @@ def reachability_warning(link: InviteLink) -> str | None:
     if all(map(is_private_url, (link.tracker, *link.other_trackers))):
         return (
             f"This works only in the tracker's network, because its address is private ({link.tracker}). For other "
-            f"networks, its owner can run `{command_line('start', map_port=True)}`, or forward its port and run "
-            f"`{command_line('start', advertise='PUBLIC_HOST:PORT')}`. Then create it again."
+            f"networks, its owner can run `{command_line('start', map_port=True)}`. If the router does not support that, forward that port and 7300 by hand, and run "
+            f"`{command_line('start', listen='[::]:7300', advertise='PUBLIC_HOST:7300')}`. Then create it again."
         )
     return None
 

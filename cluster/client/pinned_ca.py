@@ -20,7 +20,6 @@ from cluster.api.tasks import cancel_and_wait
 from cluster.client.diagnosis import check_tracker, describe_failure
 from cluster.client.errors import Unavailable
 from cluster.client.http_exchange import exact_timeout
-from trimaran.hints import command_line
 
 RESPONSE_BYTES_MAX = 64 << 10
 SECONDS_MAX = 10.0
@@ -70,10 +69,9 @@ async def fetch_ca(link: InviteLink) -> bytes:
     except (aiohttp.ClientError, TimeoutError, OSError) as error:
         check = await check_tracker(link.tracker, None, DIAGNOSIS_SECONDS)
         cause = "Try again." if check.is_reachable else describe_failure(check)
-        override = command_line("join", trackers="HOST:PORT")
         raise Unavailable(
             f"{link.tracker} does not answer",
-            hint=f"{cause} If you know another address of the tracker: {override}",
+            hint=f"{cause} If you know another address of the tracker, add --trackers HOST:PORT.",
         ) from error
     if response.status == 429 or response.status >= 500:
         raise Unavailable(f"{link.tracker} is busy or not ready", hint="Try again in a minute.")

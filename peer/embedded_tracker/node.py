@@ -35,7 +35,7 @@ from cluster.node.data_folder import ClusterIdentity, DataFolder
 from cluster.node.errors import NodeConflictError
 from cluster.node.init import create_cluster, join_cluster
 from cluster.node.local_cluster import RAFT_PORT_OFFSET, LocalCluster, log_file
-from peer.embedded_tracker.clones import disable_if_running_elsewhere
+from peer.embedded_tracker.clones import disable_if_running_elsewhere, set_tracker_aside
 from peer.errors import not_signed_in_error
 from peer.home.home import KEY_FILE, last_signed_in_user, load_cluster
 from peer.home.saved_login import saved_login
@@ -53,6 +53,7 @@ from trimaran.settings import HomeOptions
 FIRST_PORT = 7000
 FOLDER_NOTE = "tracker-folder"  # A file in the home that contains the path of a node's data folder.
 ORPHAN_SECONDS_MAX = 10.0  # How long to wait for the tracker of a killed daemon to release its lock.
+HANDOVER_CHECK_SECONDS = 5.0
 SILENCE = timedelta(minutes=2)  # An online peer contacts its tracker several times a minute.
 
 
@@ -147,7 +148,7 @@ def tracker_loopback_url(config: NodeConfig) -> str:
     return f"https://{LOOPBACK}:{config.http_listen.port}"
 
 
-def has_handed_over(home: Path) -> bool:
+def _has_handed_over(home: Path) -> bool:
     """Return whether the home's tracker has named a successor, and the cluster has that node instead of it. Blocks."""
     folder = DataFolder(tracker_folder(home))
     if not folder.successor_file.exists() or (cluster := load_cluster(home)) is None:
@@ -157,6 +158,18 @@ def has_handed_over(home: Path) -> bool:
         own_key not in cluster.node_keys
         and folder.successor_file.read_text(encoding="utf-8") in cluster.node_keys
     )
+
+
+def _retire_if_replaced(home: Path) -> bool:
+    """Set a stopped tracker aside if it has handed over, and return whether so. Blocks."""
+    if is_replaced := _has_handed_over(home):
+        set_tracker_aside(home, moved_tracker_folder(home))
+        (home / FOLDER_NOTE).unlink(missing_ok=True)
+    return is_replaced
+
+
+def moved_tracker_folder(home: Path) -> Path:
+    return home / "tracker-moved"
 
 
 def tracker_node_id(home: Path) -> str | None:
@@ -290,6 +303,7 @@ def _write_network_files(home: Path, network: TrackerNetwork) -> None:
 @asynccontextmanager
 async def running_tracker(home: Path, tasks: Supervisor, network: TrackerNetwork) -> AsyncIterator[None]:
     """Run the home's tracker, if it has one, inside the `async with` block."""
+    await asyncio.to_thread(_retire_if_replaced, home)
     await disable_if_running_elsewhere(home)
     if not has_tracker(home):
         yield
@@ -328,6 +342,19 @@ async def _forwarded_port(home: Path, tasks: Supervisor) -> AsyncIterator[None]:
         await mapping.close()
 
 
+async def _wait_for_exit_or_handover(home: Path, cluster: LocalCluster) -> None:
+    """Wait until the tracker is no longer needed, or has exited. A node that slept through its removal never exits."""
+    exited = asyncio.create_task(cluster.wait())
+    try:
+        while not (exited.done() or await asyncio.to_thread(_has_handed_over, home)):
+            await asyncio.wait({exited}, timeout=HANDOVER_CHECK_SECONDS)
+    finally:
+        exited.cancel()
+    # A removed node exits before the daemon has learned the new membership, and must not be reported as failed.
+    if DataFolder(tracker_folder(home)).successor_file.exists():
+        await asyncio.sleep(HANDOVER_CHECK_SECONDS)
+
+
 @asynccontextmanager
 async def _supervised_tracker(home: Path, tasks: Supervisor) -> AsyncIterator[None]:
     cluster: LocalCluster | None = await _start(home)
@@ -338,9 +365,11 @@ async def _supervised_tracker(home: Path, tasks: Supervisor) -> AsyncIterator[No
             return
         # Starting and stopping the process have their own timeouts, which may be longer than the watchdog's.
         cluster = cluster or await idle(_start(home))
-        await idle(cluster.wait())
+        await idle(_wait_for_exit_or_handover(home, cluster))
         await idle(cluster.stop())
         cluster = None
+        if await asyncio.to_thread(_retire_if_replaced, home):
+            return
         raise ChildProcessError(errno.ESRCH, "its process has exited")
 
     service = tasks.supervise("this home's tracker", run)

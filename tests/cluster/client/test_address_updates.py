@@ -60,5 +60,8 @@ async def test_a_peers_host_names_are_not_resolved_in_the_default_thread_pool(
         raise socket.gaierror(socket.EAI_AGAIN, "the name server does not respond")
 
     monkeypatch.setattr(socket, "getaddrinfo", look_up)
-    assert await fetch_node_status(["https://silent.example"], tmp_path / "ca", ["key"]) is None
+    assert (
+        await fetch_node_status(["https://silent.example"], tmp_path / "ca", ["key"], lambda *_: False)
+        is None
+    )
     assert threads and not any(name.startswith("default") for name in threads)

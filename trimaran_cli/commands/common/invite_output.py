@@ -49,6 +49,10 @@ def _instructions(invite: Invite) -> list[str]:
     lines = [f"To use it, run this and paste it: {command_line('join')}"]
     if invite.type == "tracker":
         lines.append(f"On a server, run instead: {command_line('tracker init', data_dir='DIR', join='FILE')}")
+        if invite.user:
+            lines.append(
+                f"To move a single tracker instead of adding one, run: {command_line('cluster take-over')}"
+            )
         lines.append("Anyone who redeems it gets full control of the cluster and all its groups.")
     if invite.user:
         lines.append(f"A device without an account that uses it is logged in as {invite.user}.")

@@ -386,8 +386,10 @@ def take_over(link: str = "", /, *, base_port: BasePort = 0, common: CommonOptio
     """Move the cluster's only tracker to this device.
 
     Run it on a device that stays on, with an invite from `trimaran invite create --tracker`. This device joins, receives
-    the state, and removes the old tracker. Members follow by themselves. The two devices must be able to connect to each
-    other until it ends. If it is interrupted, run it again.
+    the state, and removes the old tracker. If it is interrupted, run it again.
+
+    The two devices must be able to connect to each other until it ends. If the old one is behind NAT, log in from there
+    with `ssh -R 7999:localhost:7000`, and add `--trackers localhost:7999`.
 
     For example:
 
@@ -402,7 +404,9 @@ def take_over(link: str = "", /, *, base_port: BasePort = 0, common: CommonOptio
     result = common.client.take_over(link, tracker_port=base_port or None, on_note=out.note)
     lines = [
         f"This device runs the cluster's only tracker, at {', '.join(result.addresses)}. Run operator commands here.",
-        "Members follow by themselves. Unused invites have the old address, so create them again.",
+        "Members who are online follow now, and the others when they can connect to another member. "
+        "Anyone who does not follow, or has an unused invite, needs a new one.",
+        f"A tracker stores no files. To keep them available while all laptops are off: {command_line('replica add', 'GROUP')}",
     ]
     if all(map(is_private_url, result.addresses)):
         lines.append(f"For members in other networks, open its port: {command_line('start', map_port=True)}")
