@@ -87,6 +87,8 @@ def start(
         else:
             report = prompt_for_name_if_needed(name, start_as)
             _print_report(out, report, common.home_folder / BACKGROUND_LOG if map_port else None)
+            if not report.started and (listen or advertise or map_port):
+                out.note(f"Applied the settings. The daemon listens on {report.listen}.")
             suggest_autostart(out, common.home_folder)
 
     if not foreground:
@@ -109,6 +111,8 @@ def _print_report(out: Output, report: StartResult, router_log: Path | None) -> 
     lines = [f"The daemon is already running (process {report.pid})."]
     if report.started:
         lines = _started_lines(report, router_log)
+    elif report.has_tracker:
+        lines += _public_address_lines(report, router_log)
     if report.login_file is not None:
         lines.append(f"It starts at each login. Service file: {report.login_file}")
         if sys.platform == "linux":
@@ -118,17 +122,22 @@ def _print_report(out: Output, report: StartResult, router_log: Path | None) -> 
     out.result(report, lines)
 
 
+def _public_address_lines(report: StartResult, router_log: Path | None) -> list[str]:
+    if report.outside_url is not None:
+        return [f"New invites tell members to reach the tracker at {report.outside_url}."]
+    if router_log is not None:
+        return [
+            f"The router forwards no port, so the tracker is reachable only on the local network. The reason is in {router_log}"
+        ]
+    return []
+
+
 def _started_lines(report: StartResult, router_log: Path | None) -> list[str]:
     """Describe a newly started daemon. `router_log` is None unless the user asked for port mapping."""
     lines = [f"The daemon is running, logged in as {report.user}. To stop it: {command_line('stop')}"]
     if report.has_tracker:
         lines.append("It also runs the tracker, which other peers need to find your files.")
-        if report.outside_url is not None:
-            lines.append(f"New invites tell members to reach the tracker at {report.outside_url}.")
-        elif router_log is not None:
-            lines.append(
-                f"The router forwards no port, so the tracker is reachable only on the local network. The reason is in {router_log}"
-            )
+        lines += _public_address_lines(report, router_log)
         if report.is_cluster_new:
             lines.append(LAPTOP_TRACKER_ADVICE)
     lines.append(f"To open the web UI: {command_line('ui')}")
