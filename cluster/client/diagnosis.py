@@ -31,9 +31,9 @@ from trimaran.hints import command_line
 from trimaran.reports import NetworkCheck, NetworkStep
 
 CLOCK_ERROR_SECONDS_MAX: Final = 3600  # Certificates tolerate a day, so a smaller error is never the cause.
+_RESTART_HINT: Final = f"The daemon reads it only when it starts, so then run `{command_line('stop')}` and `{command_line('start')}`."
 _PROXY_HINT: Final = (
-    "Check HTTPS_PROXY, and whether the proxy allows CONNECT to this port; many allow only 443. "
-    f"The daemon reads the variable when it starts, so after a change run `{command_line('stop')}`."
+    f"Many proxies allow only port 443. Check the address and any password in HTTPS_PROXY. {_RESTART_HINT}"
 )
 _MTU_HINT: Final = (
     "Either the tracker is stalled, or the network drops large packets, as some hotspots and VPNs do. "
@@ -119,7 +119,7 @@ class _Diagnosis:
             return "That address works only within the tracker's network, and while its device is on."
         return (
             f"The tracker may be off, or a firewall may block port {self._port}. "
-            "If this network requires a proxy, set HTTPS_PROXY."
+            f"If this network requires a proxy, set HTTPS_PROXY. {_RESTART_HINT}"
         )
 
     async def _check_response(self, opened: socket.socket) -> bool:

@@ -67,6 +67,7 @@ class TrustedCa(ssl.SSLContext):
         node_keys: Collection[str] | None = None,
     ) -> None:
         self._ca = ca
+        self.has_ca_file = ca is not None
         self._client_certificate = client_certificate
         self._node_keys = node_keys
         self._load()

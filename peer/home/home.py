@@ -170,6 +170,7 @@ class HomeCluster(FrozenStruct):
     trackers: tuple[str, ...]
     # Key fingerprints of the current nodes. Only they may announce an address change.
     node_keys: tuple[str, ...] = ()
+    node_urls: tuple[str, ...] = ()  # Those of `trackers` that the membership lists.
     former_node_keys: tuple[str, ...] = ()  # Those of removed nodes, which no handover brings back.
     # The last tracker to respond is embedded in a member's home, so its address may change.
     is_in_a_home: bool = False

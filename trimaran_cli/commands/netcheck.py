@@ -18,6 +18,7 @@ def netcheck(peer: str = "", /, *, common: CommonOptions = DEFAULTS) -> int:
 
         trimaran netcheck
         trimaran netcheck ben
+        trimaran netcheck --trackers tracker.example:7000
 
     Args:
         peer: A user, whose devices are tested, or the start of a peer id.
@@ -35,6 +36,8 @@ def _lines(check: NetworkCheck) -> list[str]:
     for step in check.steps:
         lines.append(f"  {'ok' if step.is_ok else 'failed':<8}{step.name:<13}{step.detail}".rstrip())
     lines += [f"  {step.hint}" for step in check.steps if step.hint]
+    if check.kind == "peer" and not check.is_reachable:
+        lines.append("  If a tracker is reachable, then that device is offline or its daemon is stopped.")
     if {step.name for step in check.steps if step.is_ok} == {NetworkPath.RELAYED}:
         lines.append(
             "  Transfers work, but pass through a tracker. An open port on either device may avoid that: "

@@ -6,6 +6,7 @@ import asyncio
 from typing import Final
 
 from cluster.api import types as t
+from cluster.api.network.addresses import is_private_url
 from cluster.api.network.own_addresses import local_ip_addresses
 from cluster.client.diagnosis import describe_failure
 from peer.errors import translated_errors
@@ -31,6 +32,7 @@ async def netcheck(host: Host, peer: str) -> list[NetworkCheck]:
     with translated_errors():
         async with host.trackers() as client:
             checks = await client.diagnose(STEP_SECONDS)
+    checks.sort(key=lambda check: not check.is_reachable)
     if peer:
         engine = await host.engine()
         checks += await asyncio.gather(*(_check_peer(engine, *found) for found in _find_peers(engine, peer)))
@@ -80,7 +82,16 @@ async def explain_outage(host: Host, user: str) -> str:
     if any(check.is_reachable for check in checks):
         return "A tracker accepts connections, but has not responded in time."
     # Old addresses fail early, so the attempt that got furthest says the most.
-    furthest = max(checks, key=lambda check: sum(step.is_ok for step in check.steps))
+    cluster = load_cluster(home)
+    current_urls = cluster.node_urls if cluster else ()
+    furthest = max(
+        checks,
+        key=lambda check: (
+            sum(step.is_ok for step in check.steps),
+            not is_private_url(check.target),
+            check.target in current_urls,
+        ),
+    )
     cause = describe_failure(furthest)
     if any(step.name not in ("name", "TCP") for step in furthest.steps):
         return cause
@@ -90,7 +101,7 @@ async def explain_outage(host: Host, user: str) -> str:
         return cause
     if is_key_user(user):
         return f"{cause} If the trackers have moved, set TRIMARAN_TRACKERS."
-    if (cluster := load_cluster(home)) is not None and cluster.is_in_a_home:
+    if cluster is not None and cluster.is_in_a_home:
         return (
             "The tracker runs on a member's device, which may be offline or in another network. "
             f"{cause} If it has a new address, ask its owner for a new invite and run: {command_line('join')}"
