@@ -13,25 +13,24 @@ import asyncio
 import logging
 import socket
 import ssl
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 from weakref import WeakKeyDictionary
 
 import aiohttp
 from aiohttp.client_proto import ResponseHandler
 from msgspec import Struct
 
-from cluster.api.network.abort import abort
 from cluster.api.network.addresses import host_and_port, is_private
 from cluster.api.network.backoff import backoff_seconds
 from cluster.api.network.dialing import HEAD_START_SECONDS, open_peer_socket, open_socket, race
 from cluster.api.network.lifo_connector import Handshake
 from cluster.api.network.resolver import CachingResolver, preferring
-from cluster.api.tasks import cancel_and_wait
+from cluster.api.tasks import cancel_and_wait, wait_for_event
 from peer.caches import evict_oldest
 from peer.swarm.connection_errors import describe_connection_failure
 from peer.swarm.rendezvous import RendezvousCaller, Technique
@@ -39,11 +38,11 @@ from trimaran.reports import NetworkPath
 
 log = logging.getLogger("trimaran.peer.swarm")
 
-R = TypeVar("R")
-T = TypeVar("T")
 
 STEP_SECONDS: Final = 5.0  # The timeout for opening one route, and again for its TLS handshake.
 DIAL_SECONDS: Final = 12.0  # The timeout for all routes together.
+# A route that has reached its handshake delays the next ones this long, so that a busy peer gets no further handshakes.
+HANDSHAKE_HEAD_START_SECONDS: Final = 2.0
 RELAYS_MAX: Final = 3  # Any tracker will do, so the others are only for failover.
 SEARCH_HEAD_START_SECONDS: Final = 0.05  # This only lets the better of two working routes win.
 SEARCH_RETRY_SECONDS: Final = 2.0
@@ -210,38 +209,37 @@ class Dialer:
     # --- Connecting ---
 
     async def _connect(
-        self,
-        call: Call,
-        rounds: list[list[Route]],
-        handshake: Callable[[socket.socket], Awaitable[T]],
-        head_start_seconds: float,
-    ) -> tuple[Route, T]:
-        """Return the first route that works, and its handshake's result. Raises `ConnectionError`.
+        self, call: Call, rounds: list[list[Route]], handshake: Handshake, head_start_seconds: float
+    ) -> tuple[Route, ResponseHandler]:
+        """Return the first route that works, and its connection. Raises `ConnectionError`.
 
-        The routes of a round race each other. Only the winner gets a handshake, because that costs CPU time.
+        The routes of a round race each other, and the next round starts when all of them have failed.
         """
         failures: dict[Route, str] = {}
         deadline = self._loop.time() + DIAL_SECONDS
+        may_start = asyncio.Event()
+        may_start.set()
 
-        async def step(route: Route, work: Awaitable[R]) -> tuple[Route, R]:
+        def step_timeout() -> asyncio.Timeout:
+            return asyncio.timeout_at(min(deadline, self._loop.time() + STEP_SECONDS))
+
+        async def attempt(route: Route) -> tuple[Route, ResponseHandler]:
+            await wait_for_event(may_start, HANDSHAKE_HEAD_START_SECONDS)
             try:
-                async with asyncio.timeout_at(min(deadline, self._loop.time() + STEP_SECONDS)):
-                    return route, await work
+                async with step_timeout():
+                    opened = await self._open(call, route)
+                may_start.clear()
+                async with step_timeout():
+                    return route, await handshake(opened)
             except (OSError, ValueError) as error:
+                may_start.set()
                 failures[route] = _describe_failure(route, error)
                 raise ConnectionError from None
 
-        async def open_route(route: Route) -> tuple[Route, socket.socket]:
-            return await step(route, self._open(call, route))
-
-        for routes in rounds:
-            while attempts := [partial(open_route, route) for route in routes if route not in failures]:
-                with suppress(ConnectionError):
-                    winner, opened = await race(attempts, head_start_seconds, lambda loser: loser[1].close())
-                    return await step(winner, handshake(opened))
-                # Addresses that accept a connection and then stay silent must leave time for the relay.
-                if deadline - self._loop.time() < DIAL_SECONDS - STEP_SECONDS:
-                    routes.sort(key=lambda route: route.path is not NetworkPath.RELAYED)
+        for routes in filter(None, rounds):
+            with suppress(ConnectionError):
+                attempts = [partial(attempt, route) for route in routes]
+                return await race(attempts, head_start_seconds, lambda loser: loser[1].abort())
         raise ConnectionError(_summarize(failures))
 
     async def _open(self, call: Call, route: Route) -> socket.socket:
@@ -259,12 +257,16 @@ class Dialer:
         relay = await race(relays, HEAD_START_SECONDS, socket.socket.close)
         return await self.rendezvous.meet(relay, call.endpoint.peer_id, call.token, route.technique)
 
-    async def _verify(self, call: Call, opened: socket.socket) -> None:
-        """Check that a socket leads to the peer, and close it."""
-        transport, _ = await self._loop.create_connection(
-            asyncio.Protocol, sock=opened, ssl=self.tls(), server_hostname=call.endpoint.peer_id
+    async def _verify(self, call: Call, opened: socket.socket) -> ResponseHandler:
+        """Check that a socket leads to the peer. This is a `Handshake` whose connection is already closed."""
+        _, handler = await self._loop.create_connection(
+            partial(ResponseHandler, self._loop),
+            sock=opened,
+            ssl=self.tls(),
+            server_hostname=call.endpoint.peer_id,
         )
-        abort(transport)
+        handler.abort()
+        return handler
 
     # --- Leaving the relay ---
 

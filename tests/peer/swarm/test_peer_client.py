@@ -282,3 +282,14 @@ async def test_requests_share_the_open_connection_while_no_new_one_can_be_made()
     await asyncio.gather(*(client.request(endpoint, request_into(bytearray(len(BODY)))) for _ in range(5)))
     await client.close()
     assert (peer.opened, peer.requests) == (1, 6)
+
+
+async def test_addresses_that_accept_and_stay_silent_do_not_block_the_others(
+    peer: tuple[Peer, PeerClient, Endpoint], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("peer.swarm.dialer.STEP_SECONDS", 3600)
+    monkeypatch.setattr("peer.swarm.dialer.HANDSHAKE_HEAD_START_SECONDS", 0.01)
+    _, client, endpoint = peer
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        both = Endpoint("p", (f"https://127.0.0.1:{silent.getsockname()[1]}", *endpoint.addresses))
+        assert (await client.request(both, request_into(bytearray(len(BODY))))).status == 200
