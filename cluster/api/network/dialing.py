@@ -11,7 +11,7 @@ from functools import partial
 from typing import Any, Final, TypeVar
 
 from cluster.api.network.addresses import is_private
-from cluster.api.network.proxy import ProxyFailedError, describe_proxy, open_tunnel, proxy_for
+from cluster.api.network.proxy import ProxyFailedError, describe_proxy, open_tunnel, proxy_for, uses_proxy
 from cluster.api.network.resolver import Resolver, resolve_untrusted
 
 T = TypeVar("T")
@@ -67,11 +67,8 @@ async def open_socket(host: str, port: int, resolve: Resolver) -> socket.socket:
     """
     direct = partial(open_directly, host, port, resolve)
     proxied = partial(open_through_proxy, host, port, resolve)
-    try:
-        if proxy_for(host) is None:
-            return await direct()
-    except ProxyFailedError:
-        pass  # The attempt below reports the invalid setting, unless the direct connection works.
+    if not uses_proxy(host):
+        return await direct()
     if is_private(host):
         return await race([direct, proxied], HEAD_START_SECONDS, socket.socket.close)
     return await race([proxied, direct], PROXY_HEAD_START_SECONDS, socket.socket.close)
@@ -83,7 +80,12 @@ async def open_peer_socket(host: str, port: int) -> socket.socket:
     The proxy gets only public IP addresses, because it can reach private hosts that this device cannot.
     """
     attempts = [
-        partial(open_directly if is_private(ip) else open_socket, ip, port, resolve_untrusted)
+        partial(
+            open_socket if uses_proxy(host) and not is_private(ip) else open_directly,
+            ip,
+            port,
+            resolve_untrusted,
+        )
         for ip in await resolve_untrusted(host)
     ]
     return await race(attempts, HEAD_START_SECONDS, socket.socket.close)

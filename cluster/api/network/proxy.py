@@ -21,11 +21,18 @@ class ProxyFailedError(OSError):
     """The proxy is misconfigured or unreachable, or has rejected a connection. The message has no credentials."""
 
 
+def uses_proxy(host: str) -> bool:
+    """Return whether a proxy is set, and `NO_PROXY` does not exempt the host."""
+    return bool(_setting()) and not (
+        is_loopback(host) or proxy_bypass_environment(host, {"no": _variable("no_proxy")})
+    )
+
+
 def proxy_for(host: str) -> URL | None:
-    """Return the proxy for a host, or None if there is none or `NO_PROXY` exempts it. Raises `ProxyFailedError`."""
-    text = _variable("https_proxy") or _variable("all_proxy")
-    if not text or is_loopback(host) or proxy_bypass_environment(host, {"no": _variable("no_proxy")}):
+    """Return the proxy for a host, or None if it uses none. Raises `ProxyFailedError`."""
+    if not uses_proxy(host):
         return None
+    text = _setting()
     try:
         url = URL(text if "://" in text else f"http://{text}")
         return url.with_scheme(_SCHEMES[url.scheme]).with_port(url.port or _SOCKS_PORT)
@@ -51,6 +58,10 @@ async def open_tunnel(proxy: URL, proxy_ip: str, host: str, port: int) -> socket
         if getattr(error, "error_code", None) in (401, 407):
             raise ProxyFailedError(f"{describe_proxy(proxy)} rejects the user name or password") from error
         raise ProxyFailedError(f"{describe_proxy(proxy)} has answered {str(error)[:100]!a}") from error
+
+
+def _setting() -> str:
+    return _variable("https_proxy") or _variable("all_proxy")
 
 
 def _variable(name: str) -> str:
