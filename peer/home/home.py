@@ -34,6 +34,7 @@ from pathlib import Path
 import msgspec
 
 from cluster.api.durable_files import write_durably
+from cluster.api.signatures import signer_of
 from peer.manifest import Manifest
 from peer.manifest_folder import HASH_GLOB, PAGE_SUFFIX, ManifestFolder
 from peer.paths import staging_name
@@ -174,6 +175,15 @@ class HomeCluster(FrozenStruct):
     former_node_keys: tuple[str, ...] = ()  # Those of removed nodes, which no handover brings back.
     # The last tracker to respond is embedded in a member's home, so its address may change.
     is_in_a_home: bool = False
+
+    def succeeding(self, previous: HomeCluster) -> HomeCluster:
+        """Return this record with the keys of all nodes that only the previous one has."""
+        former_keys = {*previous.former_node_keys, *previous.node_keys} - set(self.node_keys)
+        return msgspec.structs.replace(self, former_node_keys=tuple(sorted(former_keys)))
+
+    def is_successor(self, key: str, handover: str) -> bool:
+        """Return whether a current node has handed over to the node with this key, which was not removed since."""
+        return key not in self.former_node_keys and signer_of(handover, "handover", key) in self.node_keys
 
     def save(self, home: Path) -> None:
         """Write the file durably. Blocks. Raises `OSError`."""

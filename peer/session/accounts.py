@@ -11,8 +11,6 @@ import contextlib
 import logging
 from typing import Final
 
-import msgspec
-
 from cluster.api.device import device_name
 from cluster.api.invite_links import parse_access_key
 from cluster.api.logins import Login, new_login
@@ -34,6 +32,7 @@ from peer.home.home import (
     check_home_owner,
     discovered_trackers,
     home_cluster,
+    load_cluster,
 )
 from peer.home.identity import Identity, SignIn, adopt_next_identity
 from peer.home.pending_writes import PendingWrites
@@ -106,9 +105,7 @@ class AccountSession:
         cluster = home_cluster(self._home.folder, trackers)
         if cluster is None:
             return  # The home has not logged in to this cluster yet.
-        discovered = _cluster_of(cluster.user, trackers, status)
-        former_keys = {*cluster.former_node_keys, *cluster.node_keys} - set(discovered.node_keys)
-        discovered = msgspec.structs.replace(discovered, former_node_keys=tuple(sorted(former_keys)))
+        discovered = _cluster_of(cluster.user, trackers, status).succeeding(cluster)
         try:
             if discovered != cluster:
                 await asyncio.to_thread(discovered.save, self._home.folder)
@@ -180,6 +177,8 @@ class AccountSession:
         with contextlib.suppress(TrackerError):  # On failure, `_save_trackers` adds the other trackers later.
             status = await trackers.with_timeout(STATUS_SECONDS_MAX).status()
             cluster = _cluster_of(user, trackers.trackers, status)
+        if (previous := load_cluster(self._home.folder)) is not None:
+            cluster = cluster.succeeding(previous)
         await asyncio.to_thread(cluster.save, self._home.folder)
 
     async def _set_sign_in(self, sign_in: SignIn | None) -> None:

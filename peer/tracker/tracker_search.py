@@ -20,7 +20,6 @@ from aiohttp import web
 
 from cluster.api import certificates
 from cluster.api.network.lan import find_nodes
-from cluster.api.signatures import signer_of
 from cluster.client.address_updates import (
     URLS_MAX,
     TrackerUrls,
@@ -56,13 +55,8 @@ class TrackerSearch:
         return await asyncio.to_thread(load_cluster, self._home) or HomeCluster(user="", trackers=())
 
     def _is_successor(self, cluster: HomeCluster, key: str, handover: str) -> bool:
-        """Return whether a known node has handed over to the node with this key fingerprint.
-
-        The signature outlives an abandoned take-over, so anything that the trackers say or have said overrides it.
-        """
-        if not self._agent.trackers_unreachable or key in cluster.former_node_keys:
-            return False
-        return signer_of(handover, "handover", key) in cluster.node_keys
+        # The signature outlives an abandoned take-over, so a reachable tracker overrides it.
+        return self._agent.trackers_unreachable and cluster.is_successor(key, handover)
 
     async def _verify_and_adopt(self, urls: list[str]) -> bool:
         """Adopt the addresses that a known node at one of `urls` reports. Return whether one responded."""

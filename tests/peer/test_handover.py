@@ -1,0 +1,28 @@
+"""A device accepts an unknown node only with the signature of a node that it knows."""
+
+from __future__ import annotations
+
+from cluster.api import certificates
+from cluster.api.signatures import sign
+from peer.home.home import HomeCluster
+
+OLD_KEY = certificates.new_key()
+OLD = certificates.key_fingerprint(OLD_KEY.public_key())
+HANDOVER = sign(OLD_KEY, "handover", "new")
+
+
+def with_nodes(*keys: str) -> HomeCluster:
+    return HomeCluster(user="ana", trackers=(), node_keys=keys)
+
+
+def test_only_a_known_nodes_signature_of_that_key_counts() -> None:
+    assert with_nodes(OLD).is_successor("new", HANDOVER)
+    assert not with_nodes(OLD).is_successor("other", HANDOVER)
+    assert not with_nodes("third").is_successor("new", HANDOVER)
+    for forged in ("", "00.00", sign(OLD_KEY, "forwarding", "new")):
+        assert not with_nodes(OLD).is_successor("new", forged)
+
+
+def test_a_removed_successor_stays_rejected() -> None:
+    after_removal = with_nodes(OLD).succeeding(with_nodes(OLD, "new"))
+    assert not with_nodes(OLD).succeeding(after_removal).is_successor("new", HANDOVER)
