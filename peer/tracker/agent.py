@@ -191,7 +191,7 @@ class TrackerAgent:
         self._last_contact, self._last_contact_ms = time.monotonic(), self.clock.now_ms()
         if self.trackers_unreachable:
             self.trackers_unreachable = self.is_outage_confirmed = False
-            self.relay.reconnect()
+            self.relay.retry_now()
             self._events.trackers_reachable()
 
     def _on_network_change(self, change: str) -> None:

@@ -29,6 +29,8 @@ def describe_reachability(addresses: list[str], relay: RelayClient, clock: Clust
         sentences = [
             f"Other peers must be able to connect to {listed}, because no tracker relays for this one now."
         ]
+        if relay.rejection:
+            sentences.append(relay.rejection)
     if error := clock.error:
         sentences.append(f"{error[0].upper()}{error[1:]}. Correct the clock.")
     if not -CERTIFICATE_BEHIND_MS_MAX < clock.ahead_ms < CERTIFICATE_AHEAD_MS_MAX:

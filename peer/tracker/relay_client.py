@@ -22,7 +22,7 @@ from cluster.api.network.dialing import closed_on_error, open_socket
 from cluster.api.network.resolver import CachingResolver, preferring
 from cluster.api.tasks import TaskSet, cancel_and_wait, wait_for_event
 from cluster.client.client import TrackerClient
-from cluster.client.errors import TrackerError
+from cluster.client.errors import ApiProblem, TrackerError
 from peer.supervision.stacks import idle
 from peer.swarm.rendezvous import Circuit
 from peer.tracker.events import TrackerEvents
@@ -34,6 +34,7 @@ CONNECT_SECONDS: Final = 5.0
 CONNECTING_MAX: Final = 128
 RETRY_SECONDS: Final = 0.5
 RETRY_SECONDS_MAX: Final = 30.0
+DISABLED_RETRY_SECONDS_MAX: Final = 600.0
 
 
 @dataclass(eq=False)
@@ -46,7 +47,7 @@ class RelayClient:
 
     def __post_init__(self) -> None:
         self.url: str | None = None  # The tracker that has the control stream now.
-        self.error: str | None = None  # Why the last attempt failed, with a hint.
+        self.rejection: str | None = None  # Why a tracker has last refused to relay, with a hint.
         self._watched_url = ""
         self._disabled: set[str] = set()  # The trackers whose relay is turned off.
         self._stream: asyncio.Task[None] | None = None
@@ -90,11 +91,13 @@ class RelayClient:
                 self.url = None
                 if not stream.cancelled():
                     stream.result()
+                seconds_max = RETRY_SECONDS_MAX if self.relay_urls() else DISABLED_RETRY_SECONDS_MAX
                 await wait_for_event(
-                    self._retry_now, backoff_seconds(failures, RETRY_SECONDS, RETRY_SECONDS_MAX, jitter)
+                    self._retry_now, backoff_seconds(failures, RETRY_SECONDS, seconds_max, jitter)
                 )
         finally:
             self.url = None
+            self.retry_now()  # The supervisor may run this again.
             await cancel_and_wait(self._stream, *self._connect_tasks)
 
     async def _use_first_tracker(self) -> None:
@@ -102,21 +105,20 @@ class RelayClient:
         for tracker in sorted(self._client.ranked_trackers, key=lambda url: url != self._watched_url):
             try:
                 await self._read_stream(tracker)
-            except TimeoutError:
-                self.error = f"{tracker} does not answer."
-            except TrackerError as error:
-                self.error = f"{error.message} {error.hint}".strip()
+            except ApiProblem as error:
+                self.rejection = f"{error.message} {error.hint}".strip()
                 if error.code == problems.UNSUPPORTED.code:
                     self._disabled.add(tracker)
+            except (TrackerError, TimeoutError) as error:
+                log.debug("no relay at %s: %r", tracker, error)
             if self.url:
-                log.info("the relay has ended: %s", self.error)
                 return
 
     async def _read_stream(self, tracker: str) -> None:
         async with asyncio.timeout(CONNECT_SECONDS) as first_message:
             async for message in self._client.relay_peer(tracker, self._peer_id):
                 first_message.reschedule(None)
-                self.url, self.error = tracker, None
+                self.url, self.rejection = tracker, None
                 self._disabled.discard(tracker)
                 if message.caller is not None:
                     self._start_connecting(tracker, message.ticket, message.caller)
