@@ -412,7 +412,7 @@ class SwarmConnections:
                     connection.close()
 
     def _close_seeder_connections(self) -> None:
-        """Close the oldest connections between two seeders if there are too many.
+        """Close the oldest connections between two seeders if there are too many, and those that occupy a relay.
 
         Seeders need no pieces from each other, and stay connected only to advertise each other by PEX. Without this
         limit, two peers would keep a connection for every file that they ever exchanged.
@@ -424,7 +424,8 @@ class SwarmConnections:
             for connection in swarm.connections.values()
             if connection.have == swarm.all_pieces
         ]
-        for connection in seeder_connections[:-SEEDER_CONNECTIONS_MAX]:
+        relayed = [connection for connection in seeder_connections if connection.is_relayed]
+        for connection in (*seeder_connections[:-SEEDER_CONNECTIONS_MAX], *relayed):
             connection.close()
 
     async def _maintain(self) -> None:
