@@ -40,10 +40,10 @@ log = logging.getLogger("trimaran.peer.swarm")
 
 
 STEP_SECONDS: Final = 5.0  # The timeout for opening one route, and again for its TLS handshake.
-DIAL_SECONDS: Final = 12.0  # The timeout for all routes together.
+DIAL_SECONDS: Final = 10.0  # The timeout for all routes together. The scheduler waits a little longer.
 # A route that has reached its handshake delays the next ones this long, so that a busy peer gets no further handshakes.
 HANDSHAKE_HEAD_START_SECONDS: Final = 2.0
-RELAYS_MAX: Final = 3  # Any tracker will do, so the others are only for failover.
+RELAYS_MAX: Final = 2  # Any tracker will do, so the second is only for failover.
 SEARCH_HEAD_START_SECONDS: Final = 0.05  # This only lets the better of two working routes win.
 SEARCH_RETRY_SECONDS: Final = 2.0
 SEARCH_RETRY_SECONDS_MAX: Final = 600.0

@@ -107,6 +107,8 @@ class RendezvousCaller:
         # Most routers give all connections from one port the same public port, which the tracker has now seen.
         source = share_port(relay)
         target = await self._request(relay, peer_id, token, RendezvousBody(technique))
+        if not _is_remote(target.ip):
+            raise ConnectionError("the tracker does not see its address, because it runs on that device")
         async with asyncio.timeout(CONNECT_SECONDS):
             return await connect_to_ip(target.ip, target.port, source)
 
@@ -164,8 +166,6 @@ class RendezvousCaller:
             raise ConnectionError(describe_connection_failure(error)) from error
         except (*DECODE_ERRORS, asyncio.IncompleteReadError) as error:
             raise ConnectionError("its response is not understood") from error
-        if not _is_remote(target.ip):
-            raise ConnectionError("the tracker does not see its address, because it runs on that device")
         return target
 
 

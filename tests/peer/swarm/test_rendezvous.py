@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import socket
 
 import pytest
@@ -48,6 +49,6 @@ async def test_reversals_hide_the_secret_and_are_limited_for_each_user(
         with socket.socket() as relay:
             for user in ("mal", "ben"):
                 await target.answer(circuit, relay, user, body)
-                assert b"FLUSHALL" not in await received.get()
+                assert re.fullmatch(rb"TRIMARAN-REVERSE [0-9a-f]{64}\n", await received.get())
                 with pytest.raises(RequestRejectedError, match="Too many"):
                     await target.answer(circuit, relay, user, body)
