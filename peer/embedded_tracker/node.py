@@ -26,7 +26,7 @@ from cluster.api.device import device_name, machine_id
 from cluster.api.durable_files import write_durably
 from cluster.api.invite_links import InviteLink, hash_secret
 from cluster.api.logins import Login, verify_login
-from cluster.api.network.addresses import host_and_port, is_loopback, join_host_port
+from cluster.api.network.addresses import host_and_port, is_ip_address, is_loopback, join_host_port
 from cluster.api.network.own_addresses import LOOPBACK, local_ip_addresses
 from cluster.api.network.ports import free_port
 from cluster.api.tasks import cancel_and_wait
@@ -321,12 +321,16 @@ async def _forwarded_port(home: Path, tasks: Supervisor) -> AsyncIterator[None]:
     """Keep a port mapping to the home's tracker on the router, and give the tracker its external address."""
     config = load_config(tracker_folder(home))
 
-    is_advertised = config.folder.external_url() is not None
+    advertised = config.folder.external_url() or ""
 
     def note(address: str) -> None:
-        if is_advertised:  # A dynamic DNS name outlasts the router's current address.
-            return
-        url = f"https://{address}" if address else ""  # An empty file records that there is no mapping.
+        url = (
+            f"https://{address}" if address else advertised
+        )  # An empty file records that there is no mapping.
+        if address and advertised and not is_ip_address(name := host_and_port(advertised)[0]):
+            url = (
+                f"https://{name}:{host_and_port(url)[1]}"  # A dynamic DNS name outlasts the router's address.
+            )
         with suppress(OSError):  # If the disk is full, the next renewal tries again.
             if url != config.folder.external_url():
                 write_durably(config.folder.external_url_file, url.encode())
