@@ -19,6 +19,7 @@ from cluster.api.invite_links import parse_invite_link
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError, Unavailable
 from cluster.node.config import NodeConfig, load_config
+from cluster.node.data_folder import ClusterIdentity
 from peer.embedded_tracker.node import tracker_loopback_url
 from peer.embedded_tracker.operator import home_operator
 from peer.home.home import load_cluster
@@ -56,6 +57,12 @@ async def take_over(host: Host, link: str, tracker_port: Port | None, on_note: O
             f"This device runs one of {len(status.nodes)} trackers, and only a single tracker can be taken over.",
             code="conflict",
             hint=f"To retire one of the others: {command_line('cluster remove', 'NODE')}",
+        )
+    if others and others[0].id not in {node.node_id for node in ClusterIdentity.load(config.folder).members}:
+        raise ConflictError(
+            f"This device has the older tracker, and {others[0].id} has joined later. Nothing was changed.",
+            code="conflict",
+            hint=f"Run the command on that device. To cancel the move instead: {command_line('cluster remove', others[0].id)}",
         )
     options = load_home_options(home)
     async with home_operator(options) as operator:

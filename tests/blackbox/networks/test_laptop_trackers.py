@@ -91,6 +91,7 @@ def test_a_server_takes_over_and_all_members_follow(internet: Internet) -> None:
 def test_an_interrupted_take_over_continues_without_the_invite(internet: Internet) -> None:
     ana, server = founder(internet, internet.host()), person_on(internet, "server", internet.host())
     server.answer("join", ana.answer("invite", "create", "--tracker")["link"])
+    assert "older tracker" in ana.rejection("cluster", "take-over")[1]
     ana.answer("stop")
     assert server.rejection("cluster", "take-over")[0] == 6
     server.answer("stop")
