@@ -205,7 +205,7 @@ async def measure_costs(fleet: Fleet, rest_seconds: float) -> Row:
     before = await fleet.usage()
     await fleet.start(fleet.crowd, max(1.0, size / DOWNLOADS_PER_SECOND))
     await fleet.until_all_watch()
-    await asyncio.sleep(rest_seconds / 3)  # Let the last peers finish their reachability checks.
+    await asyncio.sleep(rest_seconds / 3)  # Let the last peers finish connecting.
     signing_in = await fleet.usage(before)
 
     connections = sum(peer_counts["connections"] for peer_counts in await fleet.crowd.take_counts())

@@ -1,4 +1,4 @@
-"""Opens every connection to a peer, on the best path that works.
+"""Opens the piece and control connections to peers, on the best path that works.
 
 A *route* is one way to reach a peer: an address, a technique of the rendezvous, or a tracker's relay. The dialer tries
 the route that last worked, then the peer's addresses, and then the relay, with staggered starts (RFC 8305). While a

@@ -6,11 +6,12 @@ import os
 import signal
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 
 import pytest
 
 import trimaran
-from testkit.cli_users import ROOT, Person
+from testkit.cli_users import ROOT, Person, install_startup_code
 from testkit.network.internet import Internet, drop, forward_port, limit_upload
 from testkit.network.remote_team import RemoteTeam, download, share_random_file, transfer
 from testkit.network.routers import received_from_outside, run_on
@@ -113,6 +114,12 @@ def test_a_removed_member_is_cut_off_during_a_flood_of_tickets(
 ) -> None:
     team = RemoteTeam(internet)
     ana, ben = team.add("ana", "dropping NAT"), team.add("ben", network)
+    # Only the revocation may end Ben's connection, and not the timeout of a ping.
+    ana.answer("stop")
+    without_pings = "import peer.swarm.connections\npeer.swarm.connections.PING_SECONDS = 3600"
+    replace(ana, variables=ana.variables | install_startup_code(internet.folder, without_pings)).answer(
+        "start"
+    )
     share_random_file(ana, "film", 32 << 20)
     limit_upload(ana.host, 8)
     internet.callback(ben.start("get", "crew/film", "-o", str(internet.folder / "copy")).kill)
