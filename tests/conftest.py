@@ -26,6 +26,8 @@ settings.load_profile("no-deadline")
 
 # No test needs a public CA, and loading them is a tenth of the start of each process that imports aiohttp.
 os.environ["SSL_CERT_FILE"] = os.devnull
+# Multicast would leave this machine. The tests in network namespaces turn it on.
+os.environ["TRIMARAN_LAN_DISCOVERY"] = "false"
 
 # Trackers and daemons raise the garbage collector's threshold too. The default of 700 doubles the time of some tests.
 gc.set_threshold(20_000)

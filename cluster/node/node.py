@@ -68,7 +68,7 @@ MOVE_SECONDS = 10.0  # The deadline for a membership change that updates this no
 MEMBERSHIP_POLL_SECONDS = 2.0
 BACKLOG = 1024
 FIRST_WRITE_SECONDS_MAX = 30.0
-DESCRIPTORS = 65_536  # Each connected peer uses two file descriptors.
+DESCRIPTORS = 65_536  # Each connected peer uses three file descriptors.
 
 
 def run_node(

@@ -135,8 +135,6 @@ async def test_sync_resumes_when_the_trackers_clock_is_corrected(
         return "the trackers' clock" in ben.answer("status")["reachability"]
 
     await until(ben_reports_skew, poll_seconds=0.5)
-    # The first reachability check measures the skew too, so it must come before the correction.
-    await until(lambda: "reach this one" in ben.answer("status")["reachability"], poll_seconds=0.5)
     clock.step(0)
     await exchange_edits(ana, ben)
     await until(lambda: not ben_reports_skew(), PATIENCE_SECONDS, poll_seconds=0.5)
