@@ -137,4 +137,5 @@ class Peer:
 def _environment() -> dict[str, str]:
     """Return this process's environment, with the test password as the only `TRIMARAN_` variable."""
     clean = {name: value for name, value in os.environ.items() if not name.startswith("TRIMARAN_")}
+    clean["TRIMARAN_LAN_DISCOVERY"] = "false"  # Multicast would leave this machine.
     return clean | {"TRIMARAN_PASSWORD": PASSWORD}

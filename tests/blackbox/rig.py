@@ -26,7 +26,7 @@ PASSWORD = "correct horse battery"
 CLEAN = {
     name: value
     for name, value in os.environ.items()
-    if not name.startswith("TRIMARAN_")
+    if (name == "TRIMARAN_LAN_DISCOVERY" or not name.startswith("TRIMARAN_"))
     and name not in ("COLUMNS", "LINES", "PYTHONUNBUFFERED")  # A test runner may set these.
 }
 # Most tests register several users, so trackers use the cheapest parameters that Argon2 accepts.

@@ -74,7 +74,7 @@ def test_each_result_is_one_json_document_on_one_line(capsysbinary: pytest.Captu
     Output(json=True).result({"revision": 3}, "never")
     first, second = capsysbinary.readouterr().out.splitlines()
     assert orjson.loads(first) == [
-        {"peer_id": "p", "bytes": 1, "pieces": 1, "user": "", "device": "", "address": ""}
+        {"peer_id": "p", "bytes": 1, "pieces": 1, "user": "", "device": "", "address": "", "path": None}
     ]
     assert orjson.loads(second) == {"revision": 3}
 

@@ -121,7 +121,7 @@ def test_only_a_terminal_shows_the_piece_map_and_the_peers(
     lines = capsys.readouterr().out.splitlines()
     assert "11120" in lines
     assert lines[-3].endswith("0 copies 0%, 1 copy 66%, 2 copies 0%")
-    assert lines[-1].split() == ["[red]ana\\x1b", "80%", "2.0", "KiB/s", "3", "2"]
+    assert lines[-1].split() == ["[red]ana\\x1b", "-", "80%", "2.0", "KiB/s", "3", "2"]
 
 
 def test_watching_prints_the_list_whenever_it_changes(

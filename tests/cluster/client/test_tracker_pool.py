@@ -8,7 +8,7 @@ import aiohttp
 from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
-from cluster.api.network.lifo_connector import LifoConnector
+from cluster.api.network.lifo_connector import LifoConnector, tracker_dialer
 
 
 async def test_spare_connections_stay_idle() -> None:
@@ -23,7 +23,7 @@ async def test_spare_connections_stay_idle() -> None:
         await all_have_come.wait()
         return web.Response(text="ok")
 
-    connector = LifoConnector(keepalive_timeout=600)
+    connector = LifoConnector(tracker_dialer(), keepalive_timeout=600)
     async with RawTestServer(answer) as server, aiohttp.ClientSession(connector=connector) as http:
 
         async def ask() -> None:
