@@ -78,8 +78,8 @@ def urls(host: str, trackers: list[str], *changes: list[str]) -> list[list[str]]
 def test_dual_stack_tracker() -> None:
     trackers = ["https://tracker.example:7000"]
     assert urls("0.0.0.0", trackers, NETWORK)[-1] == ["https://10.9.0.50:7300"]
-    assert urls("", trackers, NETWORK)[-1][-1] == "https://10.9.0.50:7300"
-    assert urls("", trackers, NETWORK)[-1][0].startswith("https://[2001:db8:1::")
+    assert urls("", trackers, NETWORK)[-1][0] == "https://10.9.0.50:7300"
+    assert urls("", trackers, NETWORK)[-1][1].startswith("https://[2001:db8:1::")
 
 
 def test_addresses_track_network_changes() -> None:

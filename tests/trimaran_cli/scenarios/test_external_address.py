@@ -10,7 +10,13 @@ from cluster.api.certificates import load_certificate, new_key
 from cluster.api.logins import new_login
 from cluster.client.link_addresses import addresses_for_link
 from cluster.node.certificates.authority import covers_hosts
-from peer.embedded_tracker.node import create_tracker, running_tracker, tracker_external_url, tracker_report
+from peer.embedded_tracker.node import (
+    TrackerNetwork,
+    create_tracker,
+    running_tracker,
+    tracker_external_url,
+    tracker_report,
+)
 from peer.home.account import tracker_client
 from peer.home.saved_login import save_pending_login
 from peer.router.protocols import Mapping
@@ -42,7 +48,11 @@ async def test_invites_track_the_external_address_of_the_router(
     save_pending_login(tmp_path, "ana", new_login(new_key(), "pc"))
 
     async with (
-        running_tracker(tmp_path, Supervisor(Watchdog(5.0)), map_port=True),
+        running_tracker(
+            tmp_path,
+            Supervisor(Watchdog(5.0)),
+            TrackerNetwork(map_port=True, advertise=(), lan_discovery=False),
+        ),
         tracker_client(common) as client,
     ):
 

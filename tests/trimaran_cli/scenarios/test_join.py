@@ -86,11 +86,16 @@ def test_invalid_invite_leaves_the_home_unchanged(
     assert {path.name for path in newcomer.home.rglob("*")} <= UNUSED_HOME_FILES
 
 
-def test_invite_is_not_sent_to_trackers_named_by_an_option(invite_to_crew: str, tmp_path: Path) -> None:
+def test_invite_is_not_sent_to_another_cluster_named_by_an_option(
+    invite_to_crew: str, tmp_path: Path
+) -> None:
+    stranger = Person(tmp_path / "stranger")
+    stranger.answer("start", "--name", "mal")
+    (setting,) = stranger.answer("config", "trackers")
     code, message = Person(tmp_path / "home").rejection(
-        "join", invite_to_crew, "--trackers", "https://127.0.0.1:9"
+        "join", invite_to_crew, "--trackers", setting["value"]
     )
-    assert (code, "belongs to a different cluster" in message) == (5, True)
+    assert (code, "belongs to a different cluster. Nothing was sent" in message) == (4, True)
 
 
 @pytest.mark.slow

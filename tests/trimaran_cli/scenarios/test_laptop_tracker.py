@@ -106,7 +106,7 @@ def test_members_find_the_laptop_again(people: list[Person], tmp_path: Path) -> 
         "links have both addresses", lambda: len(addresses_in(ana.answer("invite", "create", "crew"))) == 2
     )
     made = ana.answer("invite", "create", "crew", "--uses", "2", "--no-ask")
-    assert (addresses_in(made), made["warning"]) == (["10.77.0.2", "10.78.0.2"], None)
+    assert addresses_in(made) == ["10.77.0.2", "10.78.0.2"] and "is private" in made["warning"]
     link = parse_invite_link(made["link"])
     on(cho, "nft", "-f", "-", stdin=FIREWALL)  # The tracker cannot connect to Cho, who must ask Ben.
     for member in (ben, cho):
