@@ -229,7 +229,9 @@ def test_menu_fits_a_small_terminal_and_output_stays_visible(
     menu.type("")
     menu.choose("Show the status")
     menu.expect("small-ana on ")
-    assert len(menu.expect("What would you like to do").splitlines()) == 5  # The status is not followed by the menu.
+    assert (
+        len(menu.expect("What would you like to do").splitlines()) == 5
+    )  # The status is not followed by the menu.
     menu.type("1")
     menu.expect("You are not in a group yet.")
     assert len(menu.expect("What would you like to do").splitlines()) < 5

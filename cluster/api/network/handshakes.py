@@ -17,6 +17,8 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Final
 from weakref import ReferenceType, WeakKeyDictionary, ref
 
+from cluster.api.network.tls_buffers import use_shared_tls_buffer
+
 # Each network always gets the same worker, so that slow handshakes delay only a part of the other clients.
 WORKERS: Final = 8
 _RECEIVE_BYTES: Final = 16 << 10
@@ -58,6 +60,7 @@ async def connect_accepted(
     ready = loop.create_future()  # Nothing waits for it, because the handshake is complete.
     protocol = SSLProtocol(loop, make_protocol(), tls, ready, True, ssl_shutdown_timeout=shutdown_seconds)
     vars(protocol).update(_sslobj=session, _incoming=incoming, _outgoing=outgoing)
+    use_shared_tls_buffer(protocol)
     await loop.connect_accepted_socket(lambda: protocol, opened)
 
 
