@@ -179,17 +179,17 @@ class LocalCluster:
         """The path of the CA certificate in the parent of the data folders."""
         return self._configs[0].data_dir.parent / "ca.pem"
 
-    async def start(self, *, with_quorum: bool = True) -> None:
+    async def start(self, *, needs_quorum: Callable[[], bool] = lambda: True) -> None:
         """Start all nodes and wait until they serve. Raises `NodeError`.
 
-        With `with_quorum`, also wait until they have a leader. Pass False when starting one node of a larger
-        cluster, whose other nodes may be offline.
+        Also wait until they have a leader, for as long as `needs_quorum` returns True. One node of a larger cluster
+        needs none, because the other nodes may be offline.
         """
         try:
             async with asyncio.timeout(READY_SECONDS):
                 self.nodes = list(await asyncio.gather(*(self._start(config) for config in self._configs)))
-                if with_quorum:
-                    await asyncio.gather(*map(self._wait_until_ready, self._configs, self.nodes))
+                for config, node in zip(self._configs, self.nodes, strict=True):
+                    await self._wait_until_ready(config, node, needs_quorum)
         except TimeoutError:
             raise NodeError(
                 f"the trackers did not become ready within {READY_SECONDS:g} s; see {log_file(self._configs[0])} "
@@ -218,12 +218,14 @@ class LocalCluster:
         if not self._is_stopping:
             self._on_death(node_id, code)
 
-    async def _wait_until_ready(self, config: NodeConfig, node: RunningNode) -> None:
+    async def _wait_until_ready(
+        self, config: NodeConfig, node: RunningNode, needs_quorum: Callable[[], bool]
+    ) -> None:
         # Use loopback for an embedded tracker, which must also start without a network.
         is_embedded = config.folder.owner.exists()
         url = f"https://{HOST}:{config.http_listen.port}" if is_embedded else node.http
         async with TrackerClient([url], ca=self.ca) as client:
-            while True:
+            while needs_quorum():
                 status = await client.probe(url, 2.0)
                 if status and status.ready:
                     return

@@ -258,7 +258,6 @@ async def _start(home: Path) -> LocalCluster:
     config = load_config(tracker_folder(home))
     first_members = {member.node_id for member in ClusterIdentity.load(config.folder).members}
     is_founder = first_members == {config.node_id}
-    is_alone = is_founder and len(config.folder.member_urls()) < 2  # The list includes this node.
     _write_claim(home, config, is_founder=is_founder)
     _note_device(config.folder)
     with suppress(TimeoutError):  # The tracker of a killed daemon may still be shutting down.
@@ -267,7 +266,8 @@ async def _start(home: Path) -> LocalCluster:
                 await asyncio.sleep(0.05)
     cluster = LocalCluster([config])  # Manages only this node's process, whatever the size of the cluster.
     try:
-        await cluster.start(with_quorum=is_alone)
+        # The list includes this node. It can lack one that joined just before the last stop, until it is saved again.
+        await cluster.start(needs_quorum=lambda: is_founder and len(config.folder.member_urls()) < 2)
     except BaseException as error:
         await cluster.stop()
         if isinstance(error, NodeConflictError):
