@@ -82,5 +82,5 @@ class Forwarding:
 
 
 def _challenge(nonce: bytes, key: str, node_id: str) -> str:
-    """Return the text that binds a signature to one query, so that whoever has a node's old address cannot reuse it."""
+    """Return the text that binds a signature to one query, so that a host at a node's old address cannot reuse it."""
     return f"{nonce.hex()} {key} {node_id}"

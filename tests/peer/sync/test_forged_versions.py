@@ -1,4 +1,4 @@
-"""An editor cannot block a share for good by listing a valid manifest with false properties."""
+"""An editor cannot block a share permanently by listing a valid manifest with false properties."""
 
 from __future__ import annotations
 

@@ -54,9 +54,9 @@ async def published_paths(vic: Device, project: Path) -> set[str]:
 
 async def issues_of(vic: Device, code: str) -> set[str]:
     report = await vic.until_sync(
-        lambda report: any(each.code == code for each in report.conflicts + report.ignored)
+        lambda report: any(entry.code == code for entry in report.conflicts + report.ignored)
     )
-    return {Path(each.path).name for each in report.conflicts + report.ignored if each.code == code}
+    return {Path(entry.path).name for entry in report.conflicts + report.ignored if entry.code == code}
 
 
 @pytest.mark.parametrize("is_other_case", [False, True])

@@ -80,7 +80,9 @@ async def test_concurrent_edits_of_one_file_leave_a_conflict_copy_everywhere(pai
     files = await pair.converge()
     (conflict_copy,) = pair.anas.glob("brief.conflict-*.txt")
     assert (files["brief.txt"], files[conflict_copy.name]) == ("ana's", "ben's")
-    await pair.ana.until_sync(lambda report: [each.path for each in report.conflicts] == [str(conflict_copy)])
+    await pair.ana.until_sync(
+        lambda report: [entry.path for entry in report.conflicts] == [str(conflict_copy)]
+    )
 
     conflict_copy.unlink()
     await pair.converge()

@@ -89,9 +89,9 @@ def test_invalid_invite_leaves_the_home_unchanged(
 def test_invite_is_not_sent_to_another_cluster_named_by_an_option(
     invite_to_crew: str, tmp_path: Path
 ) -> None:
-    stranger = Person(tmp_path / "stranger")
-    stranger.answer("start", "--name", "mal")
-    (setting,) = stranger.answer("config", "trackers")
+    other_founder = Person(tmp_path / "other_founder")
+    other_founder.answer("start", "--name", "mal")
+    (setting,) = other_founder.answer("config", "trackers")
     code, message = Person(tmp_path / "home").rejection(
         "join", invite_to_crew, "--trackers", setting["value"]
     )
