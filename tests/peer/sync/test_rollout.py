@@ -86,7 +86,7 @@ async def test_the_hook_runs_for_each_version_and_the_next_version_waits(
     # A manual `get` updates the status and runs the hook.
     await ben.get("boats/plan.odt@1", crew, replace=True)
     await until_rollout(ana, lambda report: report.failed)
-    assert "by themselves" not in (await fails("rollout-failed", wait(ana))).hint
+    assert "fix the cause on that device" in (await fails("rollout-failed", wait(ana))).hint
     await until(lambda: log.read_text().endswith("second\nplan.odt@1 first\n"))
     await ben.get("boats/plan.odt", crew, replace=True)
     await until_rollout(ana, lambda report: report.done)
