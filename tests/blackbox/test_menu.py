@@ -86,7 +86,7 @@ class Terminal:
             self.type("")
             menu = self.expect("What would you like to do")
         if title not in menu:
-            self.type("6")  # This entry shows more choices.
+            self.type("m")
             menu = self.expect("What would you like to do")
         match = re.search(rf"(\d+)  {re.escape(title)}", menu)
         assert match is not None, f"no {title!r} in:\n{menu}"
@@ -155,8 +155,6 @@ def test_new_user_registers_and_shares_a_file(
 
     # Returning from a prompt, and an invalid choice.
     menu.choose("Download files")
-    menu.expect("1  menu-crew")
-    menu.type("1")
     menu.expect("menu-crew has no files yet.")
     menu.expect("What would you like to do")
     menu.type("no number")
@@ -172,8 +170,6 @@ def test_new_user_registers_and_shares_a_file(
     menu.expect("There is no")
     menu.expect("Which file or folder")
     menu.type(f"'{source}'")
-    menu.expect("1  menu-crew")
-    menu.type("1")
     menu.expect("Its name in the group")
     menu.type("")
     menu.expect("Sharing menu-crew/letter to all.txt")
@@ -184,8 +180,6 @@ def test_new_user_registers_and_shares_a_file(
     menu.expect("[C]")
     menu.press_ctrl_c()
     menu.choose("List a group's files")
-    menu.expect("1  menu-crew")
-    menu.type("1")
     menu.expect("letter to all.txt")
 
     # Another user downloads the file while the menu is open.
@@ -196,8 +190,6 @@ def test_new_user_registers_and_shares_a_file(
     menu.type("")
     menu.expect("menu-ben asks to join menu-crew.")
     menu.choose("Accept a request")
-    menu.expect("1  menu-crew")
-    menu.type("1")
     menu.expect("1  menu-ben")
     menu.type("1")
     menu.expect("menu-ben is now a member")
@@ -218,11 +210,23 @@ def test_menu_fits_a_small_terminal_and_output_stays_visible(
     ana = Person(cluster.options, tmp_path / "home", "small-ana")
     ana.ok("register", ana.name)
     menu: Terminal = terminal(ana.environment, lines=24, columns=80)
-    assert len(re.findall(r"^ +\d+  ", menu.expect("What would you like to do"), re.MULTILINE)) == 6
-    menu.type("6")
+    first = menu.expect("What would you like to do")
+    for title in (
+        "Create a group",
+        "Ask to join",
+        "Accept a request",
+        "Share a",
+        "Download",
+        "Show the cluster",
+    ):
+        assert title in first
+    assert len(first.splitlines()) < 24
+    menu.type("m")
     menu.expect("\n")
     shown = menu.expect("What would you like to do")
     assert "Log out" in shown
+    numbers = re.findall(r" (\d+)  [A-Z]", first + shown)
+    assert len(numbers) == len(set(numbers)), "a number has two meanings"
     assert len(shown.splitlines()) < 24  # The prompt takes one more line.
     assert max(len(line.rstrip()) for line in shown.splitlines()) <= 80
 
@@ -232,16 +236,14 @@ def test_menu_fits_a_small_terminal_and_output_stays_visible(
     assert (
         len(menu.expect("What would you like to do").splitlines()) == 5
     )  # The status is not followed by the menu.
-    menu.type("1")
+    menu.type("2")
     menu.expect("You are not in a group yet.")
     assert len(menu.expect("What would you like to do").splitlines()) < 5
     menu.type("")
 
-    # After logging out the menu is different, so a number from the old menu only redisplays it.
+    # After logging out the menu is different, so it is shown at once.
     menu.choose("Log out")
     menu.expect("ogged out")
-    menu.expect("What would you like to do")
-    menu.type("1")
     assert "Create an account" in menu.expect("What would you like to do")
 
 
@@ -261,15 +263,11 @@ def test_the_menu_offers_to_replace(
         menu.choose("Share a file or a folder")
         menu.expect("Which file or folder")
         menu.type(str(letter))
-        menu.expect("Which group")
-        menu.type("")
         menu.expect("Its name in the group")
         menu.type("")
 
     def get(menu: Terminal) -> None:
         menu.choose("Download files")
-        menu.expect("Which group")
-        menu.type("")
         menu.expect("Which files")
         menu.type("")
         menu.expect("Download into which folder")
@@ -314,14 +312,13 @@ def test_the_menu_offers_to_replace(
 
     # The menu lists the oldest version first.
     of_ana.choose("Restore an earlier version")
-    for question, reply in (("Which group", ""), ("Which file", ""), ("Which version", "1")):
+    for question, reply in (("Which file", ""), ("Which version", "1")):
         of_ana.expect(question)
         of_ana.type(reply)
     of_ana.expect("$ trimaran restore replacing/letter@1")
 
     of_ben.choose("Sync a folder")
     for question, reply in (
-        ("Which group", ""),
         ("whole group", "y"),
         ("Which folder", str(tmp_path / "synced")),
     ):

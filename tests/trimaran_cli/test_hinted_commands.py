@@ -19,7 +19,7 @@ from hypothesis import strategies as st
 from trimaran.hints import command_line, shell_line
 from trimaran_cli.cli.arguments import command_first
 from trimaran_cli.cli.command_tree import COMMANDS, build_app
-from trimaran_cli.menu.choices import FIRST_RUN_MENU, SIGNED_IN_MENU, SIGNED_OUT_MENU, more_choices
+from trimaran_cli.menu.choices import SIGNED_IN_MENU, SIGNED_OUT_MENU, all_choices
 from trimaran_cli.menu.questions import Questions
 
 ROOT = Path(__file__).parents[2]
@@ -133,6 +133,7 @@ def test_the_menu_offers_every_core_step_as_a_valid_command() -> None:
         "text",
         "path",
         "choose_own_group",
+        "choose_group_explicitly",
         "choose_other_group",
         "group_to_share_with",
         "choose_share",
@@ -145,13 +146,8 @@ def test_the_menu_offers_every_core_step_as_a_valid_command() -> None:
     answers.choose_shares.return_value = ["x"]
     answers.choose_role.return_value = "admin"
     answers.choose_join_request.return_value = Mock(user="x", role="member")
-    choices = [
-        choice
-        for menu in (FIRST_RUN_MENU, SIGNED_IN_MENU, SIGNED_OUT_MENU)
-        for section in menu.values()
-        for choice in section.values()
-    ]
-    lines = [shell_line("trimaran", *choice(answers)) for choice in choices if choice is not more_choices]
+    choices = all_choices(SIGNED_IN_MENU + SIGNED_OUT_MENU)
+    lines = [shell_line("trimaran", *choice(answers)) for choice in choices]
     for line in lines:
         parsed(line)
     core = (

@@ -1,7 +1,6 @@
 """The menu's entries. Each prompts for its arguments, and returns the argv of a `trimaran` command.
 
-A logged-in user sees the short menu `FIRST_RUN_MENU`, and the full menu `SIGNED_IN_MENU` on request. Everyone else
-sees `SIGNED_OUT_MENU`.
+A menu is a sequence of pages. Its entries are numbered across the pages, so a number always has the same meaning.
 """
 
 from __future__ import annotations
@@ -13,7 +12,8 @@ from trimaran.home import expand_path
 from .questions import Questions
 
 Choice = Callable[[Questions], list[str]]
-Menu = dict[str, dict[str, Choice]]  # The titles of the sections, and then of their choices.
+Page = dict[str, dict[str, Choice]]  # The titles of the sections, and then of their choices.
+Menu = tuple[Page, ...]
 
 
 def _get(ask: Questions) -> list[str]:
@@ -68,69 +68,66 @@ def _change_role(ask: Questions) -> list[str]:
     return ["member", "role", group, ask.choose_member(group), ask.choose_role()]
 
 
-def more_choices(_: Questions) -> list[str]:
-    """Stand for the entry for which the menu loop shows `SIGNED_IN_MENU`."""
-    return []
-
-
-FIRST_RUN_MENU: Menu = {
-    "Files and people": {
-        "Open the web UI": lambda _: ["ui"],
+_FIRST_PAGE: Page = {
+    "Files": {
         "Share a file or a folder": _share,
+        "List a group's files": lambda ask: ["ls", ask.choose_own_group()],
         "Download files": _get,
-        "Invite a person to a group": lambda ask: ["invite", "create", ask.choose_own_group()],
+        "Show transfers": lambda _: ["transfer", "list"],
+        "Sync a folder": _sync,
+        "Stop sharing a file": lambda ask: ["unshare", ask.choose_transfer()],
+    },
+    "This device and the cluster": {
+        "Open the web UI": lambda _: ["ui"],
+        "Show the status": lambda _: ["status"],
+        "Show the cluster": lambda _: ["cluster", "status"],
+    },
+    "Groups": {
+        "Create a group": lambda ask: ["group", "create", ask.text("The new group's name")],
+        "List all groups": lambda _: ["group", "list"],
+        "Ask to join a group": lambda ask: ["group", "join", ask.choose_other_group()],
         "Join a group with an invite": lambda _: ["join"],
-        "More choices": more_choices,
+        "Leave a group": lambda ask: ["group", "leave", ask.choose_group_explicitly()],
+    },
+    "People": {
+        "List members and join requests": lambda ask: ["member", "list", ask.choose_own_group()],
+        "Accept a request": _accept_request,
+        "Invite a person to a group": lambda ask: ["invite", "create", ask.choose_own_group()],
     },
 }
 
-SIGNED_IN_MENU: Menu = {
+_SECOND_PAGE: Page = {
     "Files": {
-        "List a group's files": lambda ask: ["ls", ask.choose_own_group()],
-        "Download files": _get,
-        "Share a file or a folder": _share,
-        "Show transfers": lambda _: ["transfer", "list"],
         "Show which peers have a file": lambda ask: ["ls", "--peers", _shared_name(ask)],
-        "Pause a download": lambda ask: ["transfer", "pause", ask.choose_transfer()],
-        "Resume a download": lambda ask: ["transfer", "resume", ask.choose_transfer()],
-        "Cancel a download": lambda ask: ["transfer", "cancel", ask.choose_transfer()],
         "Verify a file": lambda ask: ["verify", ask.choose_transfer()],
         "Show a file's history": lambda ask: ["log", _shared_name(ask)],
         "Restore an earlier version": lambda ask: ["restore", ask.choose_version(_shared_name(ask))],
-        "Stop sharing a file": lambda ask: ["unshare", ask.choose_transfer()],
         "Remove a file from its group": lambda ask: ["rm", _shared_name(ask)],
     },
-    "Groups": {
-        "List all groups": lambda _: ["group", "list"],
-        "Create a group": lambda ask: ["group", "create", ask.text("The new group's name")],
-        "Ask to join a group": lambda ask: ["group", "join", ask.choose_other_group()],
-        "Withdraw my request": lambda ask: ["group", "leave", ask.choose_other_group()],
-        "Leave a group": lambda ask: ["group", "leave", ask.choose_own_group()],
+    "Transfers": {
+        "Watch the transfers, until Ctrl-C": lambda _: ["transfer", "list", "--watch"],
+        "Pause a download": lambda ask: ["transfer", "pause", ask.choose_transfer()],
+        "Resume a download": lambda ask: ["transfer", "resume", ask.choose_transfer()],
+        "Cancel a download": lambda ask: ["transfer", "cancel", ask.choose_transfer()],
+        "List synced folders": lambda _: ["sync", "list"],
+        "Stop syncing a folder": lambda ask: ["sync", "remove", ask.choose_synced_folder()],
+        "Limit the bandwidth": _limits,
     },
-    "Managing a group": {
-        "List a group's members": lambda ask: ["member", "list", ask.choose_own_group()],
-        "List requests to join": lambda ask: ["member", "list", ask.choose_own_group()],
-        "Accept a request": _accept_request,
+    "Groups": {
+        "Withdraw my request": lambda ask: ["group", "leave", ask.choose_other_group()],
         "Reject a request": _reject_request,
         "Remove a member": _remove_member,
         "Change a member's role": _change_role,
         "Read the group's log": lambda ask: ["group", "log", ask.choose_own_group()],
-        "Delete a group": lambda ask: ["group", "delete", ask.choose_own_group()],
+        "Delete a group": lambda ask: ["group", "delete", ask.choose_group_explicitly()],
     },
-    "This device and the cluster": {
-        "Sync a folder": _sync,
-        "List synced folders": lambda _: ["sync", "list"],
-        "Stop syncing a folder": lambda ask: ["sync", "remove", ask.choose_synced_folder()],
-        "Limit the bandwidth": _limits,
-        "Watch the transfers, until Ctrl-C": lambda _: ["transfer", "list", "--watch"],
-        "Show the cluster": lambda _: ["cluster", "status"],
-        "Show the status": lambda _: ["status"],
+    "Account": {
         "Change my password": lambda _: ["passwd"],
         "Log out": lambda _: ["logout"],
     },
 }
 
-SIGNED_OUT_MENU: Menu = {
+_SIGNED_OUT_PAGE: Page = {
     "Getting started": {
         "Create an account": lambda ask: ["register", ask.text("Your user name")],
         "Log in": lambda ask: ["login", ask.text("Your user name")],
@@ -138,3 +135,11 @@ SIGNED_OUT_MENU: Menu = {
         "Watch the demo (half a minute, on this device only)": lambda _: ["demo"],
     },
 }
+
+SIGNED_IN_MENU: Menu = (_FIRST_PAGE, _SECOND_PAGE)
+SIGNED_OUT_MENU: Menu = (_SIGNED_OUT_PAGE,)
+
+
+def all_choices(menu: Menu) -> list[Choice]:
+    """Return the choices of all pages, in the order of their numbers."""
+    return [choice for page in menu for section in page.values() for choice in section.values()]

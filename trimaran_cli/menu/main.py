@@ -18,8 +18,8 @@ from trimaran.hints import shell_line
 from trimaran_cli.output import Output, recorded_errors
 from trimaran_cli.signals import signal_handlers
 
-from .choices import FIRST_RUN_MENU, SIGNED_IN_MENU, SIGNED_OUT_MENU, Menu, more_choices
-from .questions import GoBackError, Questions, ask_choice
+from .choices import SIGNED_IN_MENU, SIGNED_OUT_MENU, Menu, all_choices
+from .questions import EMPTY_REPLY, MORE, GoBackError, Questions, ask_choice
 from .session import MenuSession
 
 Dispatch = Callable[[Sequence[str]], int]
@@ -43,10 +43,8 @@ def run_menu(dispatch: Dispatch) -> int:
 
 
 def _loop(console: Console, background: MenuSession, dispatch: Dispatch) -> None:
-    # `shown` is the menu on the screen, and None means that it must be printed again. `sections` below is the
-    # menu that applies now. They differ after a command has logged the user in or out.
-    shown: Menu | None = None
-    wants_more = False
+    shown: Menu | None = None  # None means that the menu must be printed again.
+    page = 0
     questions = Questions(console)
     while True:
         try:
@@ -57,27 +55,20 @@ def _loop(console: Console, background: MenuSession, dispatch: Dispatch) -> None
             user = background.signed_in_user()
             if user:
                 background.start_peer()  # This keeps the daemon running, and does nothing if repeated.
-                sections = SIGNED_IN_MENU if wants_more else FIRST_RUN_MENU
-            else:
-                sections = SIGNED_OUT_MENU
-            if shown is None:
-                _print_menu(console, sections, user, background.summary())
+            menu = SIGNED_IN_MENU if user else SIGNED_OUT_MENU
+            if shown is not menu:
+                _print_page(console, menu, page % len(menu), user, background.summary())
                 if user:
                     for line in questions.pending_join_requests():
                         console.print(Text(printable(line), "bold yellow"))
-                shown = sections
+                shown, page = menu, 0
             # After a command, repeat only the prompt, so that the output stays visible on a small terminal.
-            choices = [choice for section in shown.values() for choice in section.values()]
+            choices = all_choices(menu)
             number = ask_choice(console, f"\n{QUESTION}", len(choices))
             if number is None:
                 return
-            # 0 is an empty reply. After a login or logout the numbers on the screen are stale, so the reply
-            # is discarded.
-            if number == 0 or shown is not sections:
-                shown, wants_more = None, False
-                continue
-            if choices[number - 1] is more_choices:
-                shown, wants_more = None, True
+            if number in (EMPTY_REPLY, MORE):
+                shown, page = None, 1 if number == MORE else 0
                 continue
             try:
                 _run_command(console, questions, choices[number - 1](questions), dispatch)
@@ -116,11 +107,12 @@ def _run_command(console: Console, questions: Questions, arguments: list[str], d
         _run_command(console, questions, [*arguments, "--replace"], dispatch)
 
 
-def _print_menu(console: Console, sections: Menu, user: str | None, summary: str) -> None:
-    """Print the menu in two columns, which fit in 24 lines, or in one column on a narrow terminal."""
+def _print_page(console: Console, menu: Menu, page: int, user: str | None, summary: str) -> None:
+    """Print a page in two columns, which fit in 24 lines, or in one column on a narrow terminal."""
     title = Text.assemble((printable(user or "Not logged in"), "bold"), f"   {summary}")
     console.rule(title, align="left", style="bright_black")
-    number = 0
+    sections = menu[page]
+    number = len(all_choices(menu[:page]))
     columns = [Text(), Text()]
     for index, (heading, choices) in enumerate(sections.items()):
         is_in_first_half = 2 * index < len(sections)
@@ -129,6 +121,8 @@ def _print_menu(console: Console, sections: Menu, user: str | None, summary: str
         for choice in choices:
             number += 1
             column.append(f" {number:>3}  {choice}\n")
+    if page + 1 < len(menu):
+        columns[1].append("\n   m  More choices\n")
     if console.width < TWO_COLUMNS_WIDTH_MIN:
         console.print(*columns, sep="")
         return
@@ -155,6 +149,6 @@ def _choose_cluster(console: Console, background: MenuSession, dispatch: Dispatc
         addresses = questions.text("The trackers' addresses, separated by commas (like https://host:7000)")
         ca = questions.text("The file with the cluster's CA certificate")
         background.use_trackers(addresses, ca)
-    elif number:  # 0 is an empty reply, after which the caller shows these choices again.
+    elif number not in (EMPTY_REPLY, MORE):  # Otherwise the caller shows these choices again.
         _run_command(console, questions, [{1: "start", 2: "join", 4: "demo"}[number]], dispatch)
     return True
