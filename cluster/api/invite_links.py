@@ -181,4 +181,6 @@ def _not_an_invite(text: str) -> LinkError:
         return LinkError(
             "That is not a link to a group.", f"It leads to a file: {command_line('get', 'LINK')}"
         )
-    return LinkError("That is not a link to a group.", _EXAMPLE)
+    # The text may be part of a secret, so the hint does not repeat it.
+    by_name = f"To ask to join a group by its name, run `{command_line('group join', 'GROUP')}`."
+    return LinkError("That is not a link to a group.", f"{by_name} {_EXAMPLE}")

@@ -49,6 +49,7 @@ from peer.rpc.shares import (  # noqa: F401
     sync,
     versions,
 )
+from peer.rpc.suggestions import add_suggestion
 from trimaran.errors import usage_error
 from trimaran.rpc.method import RPC_METHODS
 
@@ -68,7 +69,9 @@ async def dispatch(
     try:
         return await HANDLERS[name](host, **_arguments(name, data, send_event, send_data))
     except Exception as error:
-        raise user_error(error, host.options.home_folder) from None
+        shown = user_error(error, host.options.home_folder)
+    await add_suggestion(host, name, data, shown)
+    raise shown
 
 
 def _arguments(

@@ -7,6 +7,10 @@ from __future__ import annotations
 
 SUGGESTIONS = {
     "accept": "member accept",
+    "group accept": "member accept",
+    "group invite": "invite create",
+    "group reject": "member remove",
+    "group requests": "member list",
     "group members": "member list",
     "kick": "member remove",
     "leave": "group leave",

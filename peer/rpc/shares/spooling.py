@@ -196,13 +196,11 @@ async def _spool(
 
 
 @handles(Client._prepare_stream)
-async def prepare_stream(
-    host: Host, group: str, name: str, replace: bool, message: str, creates_group: bool, wait: bool
-) -> str:
+async def prepare_stream(host: Host, group: str, name: str, replace: bool, message: str, wait: bool) -> str:
     require_valid_name(name)
     files.check_message(message)
     engine = await host.engine()
-    is_offline, is_group_new = await files.check_group(host, group, creates_group=creates_group, wait=wait)
+    is_offline, is_group_new = await files.check_group(host, group, wait=wait)
     view = engine.agent.views.by_name(group)
     current = view.by_name(name) if view is not None else None
     if is_group_new:
@@ -245,9 +243,7 @@ async def share_spooled(
 ) -> r.ShareResult:
     files.check_message(message)
     request = ShareRequest(replace=replace, force=replace, message=message, is_spooled=True)
-    report = await files.submit_share(
-        host, path, group, name, request, on_progress, checks_secrets=False, creates_group=True
-    )
+    report = await files.submit_share(host, path, group, name, request, on_progress, checks_secrets=False)
     on_shared(report)
     if not wait:
         return report

@@ -204,7 +204,7 @@ export async function sharePath(target, { path, name, sync }) {
   let answers = {}; // The options of the last attempt. The synced folder gets the same answers about secrets.
   const share = (options) => {
     answers = options;
-    return callAction("client.share", { path, group, replace, creates_group: false, ...options }).catch(
+    return callAction("client.share", { path, group, replace, ...options }).catch(
       async (failure) => {
         // Any member may seed identical content, so only the daemon knows whether this is a replacement.
         if (["conflict", "denied"].includes(failure.code) && forbidden.size) {

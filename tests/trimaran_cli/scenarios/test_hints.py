@@ -100,3 +100,30 @@ def test_hint_repeats_the_home_option(person: Callable[[str], Person], tmp_path:
     assert "--home" not in output_of(dan, "group", "list", exit_code=2)
     output = output_of(dan, "group", "list", "--home", str(tmp_path / "second home"), exit_code=2)
     assert output.endswith(f"For this home, add to each command: --home '{tmp_path}/second home'\n")
+
+
+@pytest.mark.slow
+def test_mistyped_and_misplaced_names_get_the_right_advice(ana: Person, tmp_path: Path) -> None:
+    (source := tmp_path / "Holiday.mkv").write_text("film")
+    output_of(ana, "share", str(source), "--group", "crew")
+    for line, exit_code, advice in (
+        (f"share {source} --group crwe", 3, "Did you mean crew?"),
+        (f"share {source} --group family", 3, "Your groups are: crew."),
+        (f"share {source} crew", 3, "--group crew"),
+        ("get crwe/Holiday.mkv", 4, "Did you mean crew?"),
+        ("get crew/holliday.mkv", 3, "Did you mean crew/Holiday.mkv?"),
+        ("get crew/Holiday.mkv films", 2, "--output films"),
+        ("log crew/holiday.mkv", 3, "Did you mean crew/Holiday.mkv?"),
+        ("cat crew/holiday.mkv@1", 3, "Did you mean crew/Holiday.mkv?"),
+        ("ls Crew", 4, "Did you mean crew?"),
+        ("member accept ben crew", 4, "Name the group first."),
+        ("member role crew anna admin", 3, "Did you mean ana?"),
+        ("sync add films crew", 4, "Name the group first."),
+        ("sync add crew/holiday.mkv films", 3, "Did you mean crew/Holiday.mkv?"),
+        ("sync add crew/Holliday.mkv films", 0, "Did you mean crew/Holiday.mkv?"),
+        ("group join crwe", 3, "Did you mean crew?"),
+        ("group accept crew ben", 2, 'Did you mean "member accept"?'),
+        ("join crew", 2, "group join"),
+    ):
+        assert advice in output_of(ana, *line.split(), exit_code=exit_code), line
+    assert [group["name"] for group in ana.answer("group", "list")] == ["crew"]

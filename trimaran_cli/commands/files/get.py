@@ -81,6 +81,11 @@ def get(
         raise usage_error(
             "--group can only be used to download a magnet link or torrent file to disk.", "Remove it."
         )
+    if len(shared) > 1 and _is_local_path(shared[-1]) and not any(map(_is_local_path, shared[:-1])):
+        raise usage_error(
+            f"“{shared[-1]}” does not name a shared file.",
+            f"To download into that folder: {command_line('get', *shared[:-1], output=shared[-1])}",
+        )
     client = common.client
     if output == STDOUT:
         _reject_options(
@@ -145,6 +150,11 @@ def get(
         client.start(on_note=out.note)
         out.note(f"The daemon keeps seeding. To stop it: {command_line('stop')}")
     return exit_code
+
+
+def _is_local_path(argument: str) -> bool:
+    """Return whether an argument looks like the destination of `cp`, and not like GROUP/NAME."""
+    return "/" not in argument.rstrip("/") or argument.startswith(("/", "./", "../"))
 
 
 def _reject_options(usage: str, options: dict[str, object]) -> None:
