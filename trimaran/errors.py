@@ -157,9 +157,9 @@ def not_utf8_error(error: UnicodeEncodeError) -> TrimaranError:
 
 def interrupted_error() -> TrimaranError:
     return TrimaranError(
-        "Interrupted; progress is kept.",
+        "Interrupted.",
         exit_code=Exit.INTERRUPTED,
         code="interrupted",
         outcome="indefinite",
-        hint="Run the same command again to continue.",
+        hint="To continue, run the same command again: its progress is kept.",
     )

@@ -32,6 +32,7 @@ _WRAPPED_WIDTH_MIN = 16
 _COLUMN_GAP = "  "
 _NUMBER = re.compile(r"\d+(\.\d+)?( ?([KMGT]i)?B(/s)?|%)?")
 _recorded: ContextVar[list[TrimaranError]] = ContextVar("recorded")
+_hints: ContextVar[list[str]] = ContextVar("hints")
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,6 +68,7 @@ class Output:
         self.result(document, lambda: self.table(heads, rows, empty=empty))
 
     def lines(self, *lines: str) -> None:
+        _record_hints(lines)
         _write_lines(printable(line) for line in lines)
 
     def labelled(self, rows: Sequence[tuple[str, str]]) -> None:
@@ -80,6 +82,7 @@ class Output:
     def note(self, *lines: str) -> None:
         """Print informational lines on stderr, unless `--quiet` is set."""
         if not self.quiet:
+            _record_hints(lines)
             for line in lines:
                 print(printable(line), file=sys.stderr, flush=True)
 
@@ -139,6 +142,22 @@ def recorded_errors() -> Iterator[list[TrimaranError]]:
         yield errors
     finally:
         _recorded.reset(before)
+
+
+@contextmanager
+def recorded_hints() -> Iterator[list[str]]:
+    """Collect the results and notes that suggest a command, and are printed inside the `with` block."""
+    hints: list[str] = []
+    before = _hints.set(hints)
+    try:
+        yield hints
+    finally:
+        _hints.reset(before)
+
+
+def _record_hints(lines: Iterable[str]) -> None:
+    hints = _hints.get([])
+    hints.extend(line for line in lines if ": trimaran " in line and line not in hints)
 
 
 def _write_lines(lines: Iterable[str]) -> None:

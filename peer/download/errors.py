@@ -24,7 +24,7 @@ from trimaran.reports import Entry
 
 def file_unknown() -> TrimaranError:
     return UnavailableError(
-        "No tracker is reachable, and this device has no cached information about the file.",
+        "The trackers are unreachable or have no quorum, and this device has no cached information about the file.",
         code="cluster-unavailable",
         hint=f"Check the trackers: {command_line('cluster status')}",
     )
@@ -33,7 +33,7 @@ def file_unknown() -> TrimaranError:
 def no_token(group: str, had_token: bool, error: TrackerError) -> TrimaranError:
     why = f"the token for {group} has expired" if had_token else f"this device has no token for {group}"
     return UnavailableError(
-        f"No tracker is reachable, and {why}. Nothing was downloaded.",
+        f"The trackers are unreachable or have no quorum, and {why}. Nothing was downloaded.",
         code=error.code if error.outcome == "definite" else "cluster-unavailable",
         hint=f"Try again when a tracker is reachable, or ask a member who has it to run: {command_line('send', 'PATH')}",
         details=(error.message,) if error.outcome == "definite" else (),

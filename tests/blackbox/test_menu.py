@@ -409,6 +409,7 @@ def test_progress_on_a_terminal(cluster: Cluster, terminal: Callable[..., Termin
         getting.press_ctrl_c()
         assert getting.exit_code() == 130
         assert "progress is kept" in getting.seen
+        assert "taken effect" not in getting.seen
         again: Terminal = terminal(ben.environment, "get", "progress/big", "-o", str(tmp_path / "out"))
         again.expect(DOWNLOAD_RESULT)
         assert again.exit_code() == 0

@@ -28,7 +28,7 @@ from trimaran.settings import KEY_VARIABLES, key_in_environment
 from trimaran.spool import INPUT_DISCARDED
 from trimaran_cli.client import release_daemons
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
-from trimaran_cli.output import Output
+from trimaran_cli.output import Output, recorded_hints
 from trimaran_cli.signals import treat_signals_as_ctrl_c
 
 from .arguments import command_first, expand_stdio_dashes, menu_environment, selected_home
@@ -48,6 +48,8 @@ _WITHOUT_ACCOUNT = (
     "logout",
     "--complete-names",
 )
+# Commands and subcommands that change nothing.
+_QUERIES = ("cat", "diff", "doctor", "list", "log", "ls", "netcheck", "rollout", "status", "verify")
 
 
 def main() -> NoReturn:
@@ -71,7 +73,11 @@ def main() -> NoReturn:
 def dispatch(arguments: Sequence[str]) -> int:
     """Run one command line and return its exit code. Errors are printed, never raised."""
     try:
-        return _run(list(arguments))
+        with recorded_hints() as hints:
+            exit_code = _run(list(arguments))
+        if hints:
+            _note_home(arguments)
+        return exit_code
     except BaseException as error:
         return _report(error, arguments)
 
@@ -152,13 +158,7 @@ def _report(error: BaseException, arguments: Sequence[str]) -> int:
         case TrimaranError():
             shown = error
         case KeyboardInterrupt():
-            shown = interrupted_error()
-            # `share` and `send` attach notes to the exception if their input came from a pipe, which cannot
-            # be read again. The notes say what became of the input, and replace the hint to repeat the
-            # command.
-            if notes := getattr(error, "__notes__", None):
-                shown.message, shown.hint = "Interrupted.", " ".join(notes)
-                shown.outcome = "definite" if INPUT_DISCARDED in notes else "indefinite"
+            shown = _interrupted_error(error, command_first(arguments))
         case CycloptsError():
             shown = parser_error(error, arguments)
         case _:
@@ -167,19 +167,40 @@ def _report(error: BaseException, arguments: Sequence[str]) -> int:
             shown = user_error(error, home)
     if shown.exit_code is Exit.CLUSTER_UNAVAILABLE and has_tracker(home) and not is_started(home):
         shown.hint = f"{shown.hint} The tracker of this home runs only after: {command_line('start')}".strip()
-    # The parser may have failed before it knew the options.
-    out = Output(
-        json="--json" in arguments,
-        quiet="--quiet" in arguments or "-q" in arguments,
-    )
     try:
-        out.error(shown)
-        # The commands in a hint lack `--home`. `selected_home([])` is the home that they would use.
-        if shown.hint and not out.json and not isinstance(error, CycloptsError) and home != selected_home([]):
-            out.note(f"  For this home, add to each command: {shell_line('--home', home)}")
+        _output(arguments).error(shown)
+        if shown.hint and not isinstance(error, CycloptsError):
+            _note_home(arguments)
     except BrokenPipeError:
         _discard(2)
     return int(shown.exit_code)
+
+
+def _interrupted_error(interrupt: KeyboardInterrupt, words: Sequence[str]) -> TrimaranError:
+    """Return the error for an interrupted command. Only a command that changes something may have taken effect."""
+    error = interrupted_error()
+    command, subcommand, *_ = (*words, "", "")
+    # `share` and `send` attach notes to the exception if their input came from a pipe, which cannot be read again.
+    if notes := getattr(interrupt, "__notes__", None):
+        error.hint = " ".join(notes)
+        error.outcome = "definite" if INPUT_DISCARDED in notes else "indefinite"
+    elif command == "get":
+        error.outcome = "definite"
+    elif command in _QUERIES or (command not in ("share", "send") and subcommand in _QUERIES):
+        error.outcome, error.hint = "definite", ""
+    return error
+
+
+def _note_home(arguments: Sequence[str]) -> None:
+    """Say that the suggested commands need `--home`, if they would otherwise use another home."""
+    home = selected_home(arguments)
+    if home != selected_home([]):
+        _output(arguments).text_note(f"  For this home, add to each command: {shell_line('--home', home)}")
+
+
+def _output(arguments: Sequence[str]) -> Output:
+    """Return the output of a command line, without the parser, which may have failed."""
+    return Output(json="--json" in arguments, quiet="--quiet" in arguments or "-q" in arguments)
 
 
 def _discard(descriptor: int) -> None:

@@ -127,3 +127,10 @@ def test_mistyped_and_misplaced_names_get_the_right_advice(ana: Person, tmp_path
     ):
         assert advice in output_of(ana, *line.split(), exit_code=exit_code), line
     assert [group["name"] for group in ana.answer("group", "list")] == ["crew"]
+
+
+@pytest.mark.slow
+def test_a_hint_after_success_repeats_the_home_option(ana: Person, person: Callable[[str], Person]) -> None:
+    assert f"add to each command: --home {ana.home}" in output_of(
+        person("dan"), "start", "--home", str(ana.home)
+    )

@@ -176,7 +176,9 @@ def _print_peers(out: Output, share: FileInfo) -> None:
 
 def _note_if_cached(out: Output, as_of: str | None) -> None:
     if as_of is not None:
-        out.note(f"No tracker is reachable. This list was cached on {format_time(as_of)}.")
+        out.note(
+            f"The trackers are unreachable or have no quorum. This list was cached on {format_time(as_of)}."
+        )
 
 
 def format_copies(copies: CopyCount | None) -> str:

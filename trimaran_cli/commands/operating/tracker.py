@@ -75,7 +75,7 @@ async def local(
 
     def report_death(node_id: str, exit_code: int) -> None:
         reason = signal.Signals(-exit_code).name if exit_code < 0 else f"exit code {exit_code}"
-        command = command_line("tracker run", data_dir=folder / node_id)
+        command = command_line("tracker local", data_dir=folder)
         out.note(f"The node {node_id} died ({reason}). To start it again: {command}")
 
     running, stopped = [], []
@@ -229,7 +229,10 @@ def _print_cluster(out: Output, cluster: LocalCluster, all_nodes: list[RunningNo
     trackers = ",".join(node.http for node in all_nodes)
     options = option_words(trackers=trackers, ca=cluster.ca)
     started = ", ".join(node.id for node in cluster.nodes)
-    out.lines(f"Ready. Options for peers: {shell_line(*options)}", f"Ctrl-C stops {started}.")
+    out.lines(
+        f"Ready. Options for peers: {shell_line(*options)}",
+        f"To stop {started}, end this process ({os.getpid()}).",
+    )
 
 
 def _read_invite(file: str) -> str:
