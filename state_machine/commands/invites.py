@@ -74,6 +74,7 @@ class RegisterWithInvite(Command, tag="user.register_with_invite"):
     group: str
     secret_hash: str
     at_ms: Milliseconds
+    skeletons: tuple[str, ...] = ()  # As in `RegisterUser`.
 
 
 class RecoverUser(Command, tag="user.recover"):
@@ -109,6 +110,7 @@ class RedeemTrackerInvite(Command, tag="node.join"):
     account: tuple[str, NewDevice] | None  # The name and first device of a new user.
     address: str  # The caller's address, for the operator audit log.
     at_ms: Milliseconds
+    skeletons: tuple[str, ...] = ()  # Of the new user's name, as in `RegisterUser`.
 
 
 class PutKeyPeer(Command, tag="access.peer"):

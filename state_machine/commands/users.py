@@ -27,6 +27,8 @@ class RegisterUser(Command, tag="user.register"):
     at_ms: Milliseconds
     invite_hash: str = ""  # The hex SHA-256 of an account invite's secret, or "" without an invite.
     device: NewDevice | None = None  # The account's first device.
+    # Strings that the service derives from the name. Names that look alike have one in common.
+    skeletons: tuple[str, ...] = ()
 
 
 class ChangePassword(Command, tag="user.password"):

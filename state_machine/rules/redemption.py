@@ -67,7 +67,7 @@ def register_user(state: State, command: RegisterUser, draft: Draft) -> Any:
         if invite is None:
             raise RuleError(Error.INVITE_REQUIRED)
         remove_invites(state, draft, [invite])
-    add_user(state, draft, command.user, command.password_hash, command.at_ms)
+    add_user(state, draft, command.user, command.password_hash, command.at_ms, command.skeletons)
     if command.device is not None:
         _enroll(state, draft, command.user, command.device, command.at_ms)
     return {"user": command.user}
@@ -98,7 +98,7 @@ def register_with_invite(state: State, command: RegisterWithInvite, draft: Draft
     invite = _require_invite(state, GroupGrant, command.group, command.secret_hash, command.at_ms)
     if not may_invite_new_users(state, invite.made_by):
         raise RuleError(Error.INVITE_NEEDS_ACCOUNT)
-    add_user(state, draft, command.user, NO_PASSWORD, command.at_ms)
+    add_user(state, draft, command.user, NO_PASSWORD, command.at_ms, command.skeletons)
     _enroll(state, draft, command.user, command.device, command.at_ms)
     return _admit(state, draft, invite, command.user, command.at_ms)
 
@@ -176,7 +176,7 @@ def redeem_tracker_invite(state: State, command: RedeemTrackerInvite, draft: Dra
     # A repeated redemption does not create the account again.
     if grant.used_by is None and command.account is not None:
         user, first_device = command.account
-        add_user(state, draft, user, NO_PASSWORD, command.at_ms)
+        add_user(state, draft, user, NO_PASSWORD, command.at_ms, command.skeletons)
         _enroll(state, draft, user, first_device, command.at_ms)
     state.put_invite(replace(invite, grant=replace(grant, used_by=node), used=1))
     # Record the join in the operator audit log. `key` is empty because no operator certificate was involved.

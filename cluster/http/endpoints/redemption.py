@@ -18,6 +18,7 @@ from cluster.api.invite_links import ca_pin_from_pem, hash_secret
 from cluster.api.network.acceptor import unmap_ipv4
 from cluster.http.endpoints.users import new_device, registration_caller
 from cluster.http.handlers import handler
+from cluster.service.auth.user_names import checked_skeletons
 from cluster.service.problems import ProblemError
 from cluster.service.request import Request
 from cluster.service.service import Service
@@ -46,7 +47,9 @@ async def register_with_invite(
     secret_hash = hash_secret(args.secret)
     # A node on a user's device must record its owner first, which restricts who can create accounts.
     await service.claim_tracker()
-    command = RegisterWithInvite(args.user, device, args.group, secret_hash, service.wall_ms())
+    command = RegisterWithInvite(
+        args.user, device, args.group, secret_hash, service.wall_ms(), checked_skeletons(args.user)
+    )
     return await _redeem_group_invite(service, request, command, registration_caller(args.user, secret_hash))
 
 
@@ -103,6 +106,7 @@ async def join_node(service: Service, request: Request, args: t.JoinNode) -> t.J
         peer, login_key = service.state.peers.get(peer_id), new_device(request).login_key
         if peer is None or not service.state.is_logged_in(peer.user, peer_id, login_key):
             raise RuleError(Error.INVITE_INVALID)
+    skeletons = () if body.user is None else checked_skeletons(body.user)
     response = await service.authority.certify_node(body)
     account = None if body.user is None else (body.user, new_device(request))
     key = certificates.key_fingerprint(certificates.verify_csr(body.csr_pem))
@@ -110,7 +114,13 @@ async def join_node(service: Service, request: Request, args: t.JoinNode) -> t.J
     address = unmap_ipv4(request.http_request.remote or "")
     await service.write_idempotent(
         RedeemTrackerInvite(
-            secret_hash, ca_pin_from_pem(response.ca_pem), node, account, address, service.wall_ms()
+            secret_hash,
+            ca_pin_from_pem(response.ca_pem),
+            node,
+            account,
+            address,
+            service.wall_ms(),
+            skeletons,
         )
     )
     return response

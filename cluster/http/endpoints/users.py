@@ -10,6 +10,7 @@ from cluster.api import types as t
 from cluster.api.invite_links import hash_secret
 from cluster.http.handlers import handler
 from cluster.service.auth.logins import presented_login
+from cluster.service.auth.user_names import checked_skeletons
 from cluster.service.problems import ProblemError
 from cluster.service.request import Request
 from cluster.service.service import Service
@@ -31,6 +32,7 @@ from state_machine.state.rows import NO_PASSWORD
 async def register(service: Service, request: Request, args: t.Register) -> t.Done:
     # A node on a user's device must record its owner first, which closes registration.
     await service.claim_tracker()
+    skeletons = checked_skeletons(args.user)
     password_hash, device = NO_PASSWORD, None
     invite_hash = hash_secret(args.invite) if args.invite else ""
     if args.password is None:
@@ -45,7 +47,7 @@ async def register(service: Service, request: Request, args: t.Register) -> t.Do
             request_id=request.request_id,
             is_registration=True,
         )
-    command = RegisterUser(args.user, password_hash, service.wall_ms(), invite_hash, device)
+    command = RegisterUser(args.user, password_hash, service.wall_ms(), invite_hash, device, skeletons)
     outcome = await service.write(request, command, caller=registration_caller(args.user, invite_hash))
     return t.Done(revision=outcome.revision)
 

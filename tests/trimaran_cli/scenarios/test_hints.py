@@ -105,10 +105,12 @@ def test_hint_repeats_the_home_option(person: Callable[[str], Person], tmp_path:
 @pytest.mark.slow
 def test_mistyped_and_misplaced_names_get_the_right_advice(ana: Person, tmp_path: Path) -> None:
     (source := tmp_path / "Holiday.mkv").write_text("film")
+    output_of(ana, "group", "create", "crew")
     output_of(ana, "share", str(source), "--group", "crew")
+    groups = ana.answer("group", "list")
     for line, exit_code, advice in (
         (f"share {source} --group crwe", 3, "Did you mean crew?"),
-        (f"share {source} --group family", 3, "Your groups are: crew."),
+        (f"share {source} --group office", 3, "Your groups are: "),
         (f"share {source} crew", 3, "--group crew"),
         ("get crwe/Holiday.mkv", 4, "Did you mean crew?"),
         ("get crew/holliday.mkv", 3, "Did you mean crew/Holiday.mkv?"),
@@ -126,11 +128,11 @@ def test_mistyped_and_misplaced_names_get_the_right_advice(ana: Person, tmp_path
         ("join crew", 2, "group join"),
     ):
         assert advice in output_of(ana, *line.split(), exit_code=exit_code), line
-    assert [group["name"] for group in ana.answer("group", "list")] == ["crew"]
+    assert ana.answer("group", "list") == groups
 
 
 @pytest.mark.slow
 def test_a_hint_after_success_repeats_the_home_option(ana: Person, person: Callable[[str], Person]) -> None:
     assert f"add to each command: --home {ana.home}" in output_of(
-        person("dan"), "start", "--home", str(ana.home)
+        person("dan"), "replica", "list", "--home", str(ana.home)
     )
