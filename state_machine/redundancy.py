@@ -7,36 +7,38 @@ from dataclasses import dataclass, field
 from operator import itemgetter
 from typing import Final, NamedTuple
 
-from trimaran.reports import Device, TrackerState
+from trimaran.reports import CopyCount, Device
 
 from . import limits
 from .copies import CopyCounter
 from .rules.content.removed_files import may_see_removed
 from .schema.invites import TrackerGrant
 from .schema.timestamps import rfc3339
-from .schema.views import RemovedView, ReplicaView, WeakVersion
+from .schema.views import RemovedView, ReplicaView, ShareAtRisk, TrackerOfferView, WeakVersion
 from .state.rows import File, RemovedFile, replica_key
 from .state.state import State
 
 NAMES_SHOWN_MAX: Final = 5
 
 
-def replica_views(
+def tracker_offer_views(
     state: State, copy_counter: CopyCounter, group: str, node_ids: Container[str], now_ms: int
-) -> list[ReplicaView]:
-    """Return a view of each replica of the group, including pending replicas. `node_ids` are the cluster's members."""
-
+) -> list[TrackerOfferView]:
+    """Return the offers of the devices that have not joined the cluster yet. `node_ids` are the cluster's members."""
     members = {device.peer_id for node_id, device in state.tracker_devices.items() if node_id in node_ids}
     invites = state.invites_in_scope(TrackerGrant).values()
     approved = {invite.grant.peer_id for invite in invites if invite.expires_ms > now_ms}
+    return [
+        TrackerOfferView(
+            **copy_counter.device_fields(peer_id), is_approved=peer_id in approved, secret_hash=secret_hash
+        )
+        for peer_id, secret_hash in state.tracker_offers.rows(group).items()
+        if peer_id not in members and (secret_hash or peer_id in approved)
+    ]
 
-    def tracker_state(peer_id: str, request: str) -> TrackerState:
-        if peer_id in members:
-            return "member"
-        if peer_id in approved:
-            return "approved"
-        return "requested" if request else ""
 
+def replica_views(state: State, copy_counter: CopyCounter, group: str) -> list[ReplicaView]:
+    """Return a view of each replica of the group, including pending replicas."""
     return [
         ReplicaView(
             **copy_counter.device_fields(peer_id),
@@ -45,8 +47,6 @@ def replica_views(
             full=replica.is_full,
             stopped=replica.is_stopped,
             files=0 if replica.is_stopped else len(state.claims.rows(replica_key(group, peer_id))),
-            tracker=tracker_state(peer_id, replica.tracker_request),
-            tracker_request=replica.tracker_request,
         )
         for peer_id, replica in state.replicas.rows(group).items()
     ]
@@ -108,6 +108,7 @@ class RiskAssessment:
     files: int = 0
     # Files whose current version is on at most one device.
     names_at_risk: list[str] = field(default_factory=list)
+    most_at_risk: ShareAtRisk | None = None
     lost: int = 0  # Earlier versions, published after `replicated_since_ms`, that no peer has.
     weak: int = 0  # Files that have a `WeakVersion`.
     weakest: WeakVersion | None = None
@@ -119,6 +120,7 @@ class RiskAssessment:
         self.files += 1
         if copy_counter.is_at_risk(name, current):
             self.names_at_risk.append(name)
+            self._consider_at_risk(copy_counter, name, current)
         held = [version for version in history if any(copy_counter.holders(name, version))]
         missing = set(earlier).difference(held)
         if self.replicated_since_ms:
@@ -132,6 +134,27 @@ class RiskAssessment:
         if self.weakest is None or severity > self._worst:
             self.weakest = _weak_view(copy_counter, name, version, severity, held)
             self._worst = severity
+
+    def _consider_at_risk(self, copy_counter: CopyCounter, name: str, version: File) -> None:
+        """Keep the first share that needs the user, or else the first that is not about to be copied."""
+        if self.most_at_risk is not None and all(_urgency(self.most_at_risk.copies)):
+            return
+        swarm = copy_counter.swarm_count(name, version)
+        copies = copy_counter.count(name, version, swarm.seeders)
+        if self.most_at_risk is None or _urgency(copies) > _urgency(self.most_at_risk.copies):
+            holders = sorted(copy_counter.holders(name, version), key=copy_counter.offline_ms)
+            self.most_at_risk = ShareAtRisk(
+                name=name,
+                copies=copies,
+                holders=[
+                    copy_counter.holder_view(peer_id, name, version) for peer_id in holders[:NAMES_SHOWN_MAX]
+                ],
+                has_parts=swarm.leechers > 0,
+            )
+
+
+def _urgency(copies: CopyCount) -> tuple[bool, bool]:
+    return not copies.is_copying, not copies.has_unverified_spare
 
 
 def _weak_versions(

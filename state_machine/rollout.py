@@ -21,7 +21,7 @@ from .copies import CopyCounter
 from .rules.content.files import find_file
 from .rules.devices.access_keys import evictable_peers, eviction_candidates
 from .schema.invites import KeyGrant
-from .schema.sync_reports import SyncReport, SyncStatus
+from .schema.sync_reports import SyncStatus
 from .state.rows import File, swarm_key
 from .state.state import State
 
@@ -123,21 +123,7 @@ def sync_statuses(
             swarm_entry = state.swarm_entry(swarm_key(group, name, latest.manifest_id), peer_id)
             is_part = device.report.has_patterns and latest.kind == "folder"
             is_held = swarm_entry is not None and (swarm_entry.complete or is_part)
-            sync_status, reason = _reported_status(
-                device.report, name, latest.first_revision, is_held=is_held
-            )
+            sync_status, reason = device.report.status_of(name, latest.first_revision, is_held=is_held)
             yield peer_id, sync_status, reason
         else:
             yield peer_id, "fetching", ""
-
-
-def _reported_status(report: SyncReport, name: str, file_id: int, *, is_held: bool) -> tuple[SyncStatus, str]:
-    for note in report.notes:
-        if note.name == name:
-            return note.sync_status, note.reason
-    for span in report.spans:
-        if span.first_file_id <= file_id <= span.last_file_id:
-            return span.sync_status, ""
-    if report.others == "unwanted" and is_held:
-        return "done", ""
-    return report.others, report.reason

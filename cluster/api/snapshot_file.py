@@ -2,7 +2,7 @@
 
 A tracker streams this format, `trimaran cluster snapshot` saves it, and `trimaran tracker restore` reads it.
 
-    trimaran snapshot 6       magic and format version
+    trimaran snapshot 7       magic and format version
     {"cluster_id": ...}       `SnapshotDescription` as one line of JSON
     ...                       the replicated state, in the state machine's snapshot format
     32 bytes                  SHA-256 of all preceding bytes
@@ -19,7 +19,7 @@ import msgspec
 from trimaran.structs import FrozenStruct
 
 _MAGIC_PREFIX = b"trimaran snapshot "
-MAGIC = _MAGIC_PREFIX + b"6\n"
+MAGIC = _MAGIC_PREFIX + b"7\n"
 DESCRIPTION_BYTES_MAX = 1 << 20
 _DIGEST_BYTES = 32
 _PART_BYTES = 1 << 20

@@ -44,7 +44,7 @@ from trimaran.structs import FrozenStruct
 
 # The format of everything in a data directory, including the meaning of the commands in its log. A log of another
 # format must never be replayed, because the same commands could produce a different state.
-DATA_FORMAT: Final = 7
+DATA_FORMAT: Final = 8
 
 
 class DataFolder:

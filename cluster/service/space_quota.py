@@ -53,6 +53,7 @@ _ADDING_COMMANDS: Final = (
     c.RestoreFile,
     c.SetFileEditors,
     c.PutReplica,
+    c.PutTrackerOffer,
     c.AcceptReplica,
     c.ChangeClaims,
     c.ReportPeer,

@@ -33,6 +33,7 @@ from peer.rpc.admin import (  # noqa: F401 - importing a module registers its ha
     redundancy,
     replication,
     take_over,
+    tracker_offers,
 )
 from peer.rpc.errors import user_error
 from peer.rpc.host import HANDLERS, Host, SendData

@@ -43,7 +43,7 @@ _SECRET_FOLDERS: Final = (
         HOME_MARKERS,
         re.compile(
             r"peer\.key|(next-)?login\.pem|links|manifests|history|restored"
-            r"|state\.db(-wal|-shm)?|next-identity|joining-(?s:.*)|tracker-request"
+            r"|state\.db(-wal|-shm)?|next-identity|joining-(?s:.*)|tracker-offer"
         ),
     ),
     _SecretFolder(

@@ -1,7 +1,7 @@
 """Web UI documents that come from the trackers: the user's groups, their files, and the cluster status.
 
-    group/GROUP       The group with its `members` and, for admins, its join `requests`. Writers also get
-                      its settings. `changes` counts the events that concern no file, `newest` is the
+    group/GROUP       The group with its `members` and, for admins, its join `requests` and pending `approvals`.
+                      Writers also get its settings. `changes` counts the events that concern no file, `newest` is the
                       latest version as NAME@N, and `is_key` is true if an access key is logged in.
     file/GROUP/NAME   A file as `client.files.shares` returns it, with `may_replace` and `may_manage`.
     trackers          The nodes and whether they have a quorum, or `error` while none is reachable.
@@ -33,7 +33,7 @@ from cluster.api import types as t
 from cluster.api.network.backoff import backoff_seconds
 from cluster.api.tasks import AsyncCallback, wait_for_event
 from peer.rpc import offline
-from peer.rpc.admin import accounts, daemon, groups, members, rollback
+from peer.rpc.admin import accounts, daemon, groups, members, rollback, tracker_offers
 from peer.rpc.host import Host
 from peer.rpc.shares import files
 from peer.rpc.shares.permissions import Describe, with_permissions
@@ -95,7 +95,7 @@ class GroupDocuments:
             return
         known, user = await offline.load_cached_state(self._host), (await accounts.saved(self._host)).user
         for group in known.groups():
-            document = msgspec.to_builtins(group) | {"members": [], "requests": []}
+            document = msgspec.to_builtins(group) | {"members": [], "requests": [], "approvals": []}
             self._publish_group(group.name, document, user or "", known.files(group.name))
             self._store.put("account", {"user": user, "as_of": known.permissions.heard_at_ms(group.name)})
         self._queue_change(_FULL_REFRESH)  # Replace the cached state when a tracker responds.
@@ -181,6 +181,7 @@ class GroupDocuments:
         group |= {
             "members": membership.members,
             "requests": membership.requests,
+            "approvals": await tracker_offers.pending_approvals(self._host, name, group["role"]),
             "changes": self._change_counts[name],
             "newest": newest and f"{newest.name}@{newest.version}",
         }

@@ -15,17 +15,35 @@ from .base import Command
 
 @Route("PUT", "/v1/groups/{group}/replicas/{peer_id}", own_peer=True)
 class PutReplica(Command, Operation[Done], tag="replica.put"):
-    """Make the caller's peer a replica. Unless the caller is an admin, it is pending until an admin accepts it.
-
-    With `tracker_request`, the device also asks to run a tracker. The value is the SHA-256 of a secret that only
-    the device knows. It grants nothing until an operator creates a tracker invite with that hash.
-    """
+    """Make the caller's peer a replica. Unless the caller is an admin, it is pending until an admin accepts it."""
 
     group: str
     peer_id: Annotated[str, InRequest(PeerId)]
     actor: str = ""
     at_ms: Milliseconds = 0
-    tracker_request: Annotated[str, InRequest(Annotated[str, matching("([0-9a-f]{64})?")])] = ""
+
+
+@Route("PUT", "/v1/groups/{group}/tracker-offers/{peer_id}", own_peer=True)
+class PutTrackerOffer(Command, Operation[Done], tag="tracker_offer.put"):
+    """Offer to run a tracker on the caller's peer. The group's members see the offer.
+
+    `secret_hash` is the SHA-256 of a secret that only the device knows. It grants nothing until an operator creates a
+    tracker invite with that hash.
+    """
+
+    group: str
+    peer_id: Annotated[str, InRequest(PeerId)]
+    secret_hash: Annotated[str, InRequest(Annotated[str, matching("[0-9a-f]{64}")])]
+    actor: str = ""
+
+
+@Route("DELETE", "/v1/groups/{group}/tracker-offers/{peer_id}")
+class RemoveTrackerOffer(Command, Operation[Done], tag="tracker_offer.remove"):
+    """Remove an offer to run a tracker, and revoke its approval. The peer's user and admins may do this."""
+
+    group: str
+    peer_id: str
+    actor: str = ""
 
 
 @Route("PUT", "/v1/groups/{group}/replicas/{peer_id}/accepted")

@@ -121,7 +121,7 @@ def _announce_approval(state: State, draft: Draft, peer_id: str, secret_hash: st
     groups = [
         group
         for group in sorted(state.role_groups_by_peer.get(peer_id, ()))
-        if (replica := state.replicas.get(group, peer_id)) and replica.tracker_request == secret_hash
+        if state.tracker_offers.get(group, peer_id) == secret_hash
     ]
     if not groups or (peer := state.peers.get(peer_id)) is None or peer.is_locked_out:
         raise RuleError(Error.INVITE_INVALID)

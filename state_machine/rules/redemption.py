@@ -169,10 +169,10 @@ def redeem_tracker_invite(state: State, command: RedeemTrackerInvite, draft: Dra
         device = state.tracker_devices.get(node.node_id)
         if device is None or device.peer_id != grant.peer_id or command.account is not None:
             raise RuleError(Error.INVITE_INVALID)
-        # A request is used once, so that it does not reappear when an operator removes the node.
+        # An offer is used once, so that it does not reappear when an operator removes the node.
         for group in sorted(state.role_groups_by_peer.get(grant.peer_id, ())):
-            if (replica := state.replicas.get(group, grant.peer_id)) is not None:
-                state.replicas.put(group, grant.peer_id, replace(replica, tracker_request=""))
+            if state.tracker_offers.get(group, grant.peer_id):
+                state.tracker_offers.put(group, grant.peer_id, "")
     # A repeated redemption does not create the account again.
     if grant.used_by is None and command.account is not None:
         user, first_device = command.account

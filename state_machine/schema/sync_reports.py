@@ -47,6 +47,18 @@ class SyncReport(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=
     has_patterns: bool = False
     spans: tuple[SyncSpan, ...] = ()
 
+    def status_of(self, name: str, file_id: int, *, is_held: bool) -> tuple[SyncStatus, str]:
+        """Return the status of a file and its reason. `is_held` says whether the peer has announced the file."""
+        for note in self.notes:
+            if note.name == name:
+                return note.sync_status, note.reason
+        for span in self.spans:
+            if span.first_file_id <= file_id <= span.last_file_id:
+                return span.sync_status, ""
+        if self.others == "unwanted" and is_held:
+            return "done", ""
+        return self.others, self.reason
+
 
 def notes_bytes(notes: Iterable[tuple[str, str]]) -> int:
     """Return the total size in UTF-8 of (file name, reason) pairs."""

@@ -165,7 +165,7 @@ def test_status_prints_labelled_rows(ana: Person, tmp_path: Path) -> None:
     ana.answer("sync", "add", "crew", str(tmp_path / "synced"))
     wait_until(lambda: ana.answer("sync", "list")[0]["sync_state"] == "up-to-date", 60, "the first scan")
     rows = dict(re.findall(r"^(\S.*?) {3,}(.*)$", ana.run("status").stdout, re.MULTILINE))
-    assert rows.keys() - {"Network"} == {"User", "Daemon", "Trackers", "Redundancy", "History", "Sync"}
+    assert rows.keys() - {"Network"} == {"User", "Daemon", "Trackers", "Safety", "History", "Sync"}
     assert rows["User"] == "ana on laptop"
     assert rows["Trackers"].startswith("1 of 1 online; failover needs 3.")
     assert rows["Sync"] == f"crew in {tmp_path / 'synced'} (receive-only): up to date, 1 share present"

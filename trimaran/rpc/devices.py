@@ -7,7 +7,7 @@ appear in the API reference.
 from __future__ import annotations
 
 from trimaran import reports as r
-from trimaran.rpc.method import RpcNamespace, rpc
+from trimaran.rpc.method import Routing, RpcNamespace, rpc
 
 
 class Devices(RpcNamespace):
@@ -35,6 +35,25 @@ class Devices(RpcNamespace):
         ran a tracker, that is removed too and the CA is rotated, which revokes all invites and access keys. Another user's
         device, and any device with a tracker, needs an operator: call this on a device that runs a tracker.
         """
+
+    @rpc(web_ui=True, routing=Routing.UNAMBIGUOUS_GROUP)
+    def offer_tracker(self, group: str) -> r.Done:
+        """Offer the group's operators to run a tracker on this device (members).
+
+        The daemon keeps running, and starts the tracker once the offer is approved. Raises `ConflictError` if this
+        device has one.
+        """
+
+    @rpc(web_ui=True, routing=Routing.UNAMBIGUOUS_GROUP)
+    def approve_tracker(self, group: str, device: str) -> r.Done:
+        """Approve the offer of USER/DEVICE or a peer id to run a tracker (operators, on a device with a tracker).
+
+        The device then gets the CA's private key, and with it full control of the cluster and all its groups.
+        """
+
+    @rpc(web_ui=True)
+    def reject_tracker(self, group: str, device: str) -> r.Done:
+        """Remove a device's offer to run a tracker, and revoke its approval (its user, and admins)."""
 
     @rpc(web_ui=True)
     def list(self, user: str = "") -> list[r.OwnDevice]:

@@ -22,16 +22,12 @@ class Replicas(RpcNamespace):
         folder: AnyPath | None = None,
         *,
         quota_bytes: int | None = None,
-        tracker: bool = False,
     ) -> r.LocalReplica:
         """Store a replica of a group on this device, in a new or empty folder.
 
         The folder of another home's replica is adopted with its history, once that replica is removed from the group.
         None keeps the previous value. The defaults are `~/Trimaran/GROUP-replica` and no quota, which is 0. The replica of
         a member who is not an admin counts only after `approve`.
-
-        With `tracker`, the device also asks to run a tracker. Its daemon keeps running, and starts the tracker once an
-        operator has approved.
         """
 
     @rpc(web_ui=True)
@@ -39,12 +35,8 @@ class Replicas(RpcNamespace):
         """Remove the replica on this device, or on another `device` (its user, and admins). Its files stay on disk."""
 
     @rpc(web_ui=True)
-    def approve(self, group: str, device: str, *, tracker: bool = False) -> r.Done:
-        """Let a member's replica count (admins). Other replicas may then delete what it reports to have.
-
-        With `tracker`, also approve the device's request to run a tracker (operators, on a device with a tracker). The
-        device then gets the CA's private key, and with it full control of the cluster and all its groups.
-        """
+    def approve(self, group: str, device: str) -> r.Done:
+        """Let a member's replica count (admins). Other replicas may then delete what it reports to have."""
 
     @rpc(web_ui=True, routing=Routing.EACH_CLUSTER)
     def local(self) -> list[r.LocalReplica]:
@@ -66,7 +58,7 @@ class Replicas(RpcNamespace):
 
     @rpc(web_ui=True)
     def redundancy(self, group: str) -> r.RedundancyStatus:
-        """Report whether a group tolerates the loss of any one device (members). Raises if no tracker answers."""
+        """Report whether a group's files are safe, and sync continues, without any one device (members)."""
 
     @rpc()
     def last_copies(self, group: str, *, device: str = "this") -> r.LastCopies:

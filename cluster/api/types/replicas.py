@@ -11,7 +11,7 @@ from state_machine.commands import ClaimsResponse as ClaimsResponse
 from state_machine.commands import SyncReportResponse as SyncReportResponse
 from state_machine.schema.fields import FileName, OptionalVersion, PeerId
 from state_machine.schema.operations import ApiResponse, Operation, Page, Route
-from state_machine.schema.views import AssignmentView, ReplicaView, WeakVersion
+from state_machine.schema.views import AssignmentView, ReplicaView, ShareAtRisk, TrackerOfferView, WeakVersion
 from trimaran.reports import CopyCount, Holder, Rollout
 
 
@@ -41,6 +41,7 @@ class ReplicasResponse(ApiResponse):
     copies: int
     wanted: int
     replicas: list[ReplicaView]
+    tracker_offers: list[TrackerOfferView] = []
 
 
 @Route("GET", "/v1/groups/{group}/replicas", role="member", allows_keys=True)
@@ -54,7 +55,7 @@ class RiskResponse(ReplicasResponse):
     """The redundancy of a group's files.
 
     `files` counts all files. `at_risk` counts the files whose current version the loss of one device could
-    destroy, and `names` lists the first of them.
+    destroy, and `names` lists the first of them. `most_at_risk` describes one, if possible one that is not being copied.
 
     `weak` counts the files with a version that online replicas store on fewer than two devices, and `weakest`
     is the worst such version. An earlier version that no peer has counts as `lost` instead, if it was shared
@@ -64,6 +65,7 @@ class RiskResponse(ReplicasResponse):
     files: int
     at_risk: int
     names: list[str]
+    most_at_risk: ShareAtRisk | None = None
     weak: int = 0
     weakest: WeakVersion | None = None
     lost: int = 0

@@ -52,6 +52,7 @@ async def show_risk(service: Service, request: Request, args: t.ShowRisk) -> t.R
         files=risk.files,
         at_risk=len(risk.names_at_risk),
         names=risk.names_at_risk[:NAMES_SHOWN_MAX],
+        most_at_risk=risk.most_at_risk,
         weak=risk.weak,
         weakest=risk.weakest,
         lost=risk.lost,
@@ -84,11 +85,14 @@ async def count_last_copies(
 @handler
 async def list_replicas(service: Service, request: Request, args: t.ListReplicas) -> t.ReplicasResponse:
     copy_counter = service.copy_counter(args.group)
-    replicas = redundancy.replica_views(
+    offers = redundancy.tracker_offer_views(
         service.state, copy_counter, args.group, service.members(), service.wall_ms()
     )
     return t.ReplicasResponse(
-        copies=copy_counter.replication_factor, wanted=copy_counter.target_count, replicas=replicas
+        copies=copy_counter.replication_factor,
+        wanted=copy_counter.target_count,
+        replicas=redundancy.replica_views(service.state, copy_counter, args.group),
+        tracker_offers=offers,
     )
 
 

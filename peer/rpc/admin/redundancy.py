@@ -1,7 +1,8 @@
 """The redundancy report of a group. The trackers compute the counts, and this module words them.
 
-A group has redundancy if it tolerates the loss of any one device: two online replicas on different devices must hold
-every version, and the trackers must keep their Raft majority.
+It answers two independent questions. The files are safe if the current version of each share is complete on two
+devices. Sync continues if the trackers keep their Raft majority without any one device. A group with replicas also
+learns whether they have its whole history.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from cluster.api import types as t
 from peer.home.home import load_cluster
 from peer.rpc.admin.replication import device_label
 from peer.rpc.host import Host, handles
+from state_machine.schema.views import ShareAtRisk
 from trimaran import reports as r
 from trimaran.errors import (
     TrimaranError,
@@ -36,7 +38,7 @@ class _Fault(NamedTuple):
 
     reason: str
     fix: str
-    # Whether a member's device can help by asking to run a tracker. That is not offered if the trackers are servers.
+    # Whether a member's device can help by offering to run a tracker. That is not offered if the trackers are servers.
     needs_tracker: bool = False
 
 
@@ -55,7 +57,7 @@ async def tracker_redundancy_problem(host: Host, nodes: list[t.NodeView]) -> _Fa
     cluster = await asyncio.to_thread(load_cluster, host.options.home_folder)
     is_on_devices = has_own or (cluster is not None and cluster.is_in_a_home)
     if offline := next((node for node in voters if not node.reachable), None):
-        reason = f"tracker {offline.id} at {_host_of(offline)} is offline"
+        reason = f"tracker {offline.id} at {_host_of(offline)} is offline, so sync works now, but needs all the others"
         if is_on_devices:
             lost = command_line("device lost", "USER/DEVICE")
             return _Fault(reason, f"Start it. If its device is lost, run{where}: {lost}")
@@ -68,7 +70,11 @@ async def tracker_redundancy_problem(host: Host, nodes: list[t.NodeView]) -> _Fa
             f"the disk of tracker {stalled.id} at {_host_of(stalled)} is stalled", "Check that disk."
         )
     if len(voters) < 3:
-        return _Fault(f"{len(voters)} of 3 trackers", f"Add one{where}: {invite}", is_on_devices)
+        return _Fault(
+            f"that takes a tracker on three devices, and there {'is one' if len(voters) == 1 else 'are two'}",
+            f"Add one{where}: {invite}",
+            is_on_devices,
+        )
     spare = min(reversed(colocated), key=lambda node: node.role == "leader")  # The leader cannot be removed.
     return _Fault(
         f"trackers {format_names([node.id for node in colocated])} run on the same device",
@@ -113,41 +119,84 @@ async def redundancy_by_group(
 
 
 def _redundancy(group: str, risk: t.RiskResponse, of_trackers: _Fault | None) -> r.RedundancyStatus:
-    """Build a group's redundancy report. Only replicas count, because a working copy can change at any time."""
     needs_tracker = of_trackers is not None and of_trackers.needs_tracker
-    of_replicas, of_files = _replica_problem(group, risk), _file_problem(group, risk)
-    # A version that no replica can download comes first, because more replicas would not help.
-    is_unavailable = risk.weakest is not None and (risk.weakest.is_claimed or not risk.weakest.holder)
-    fault = (of_files if is_unavailable else None) or of_replicas or of_files or of_trackers
-    needs_replica = bool(fault and fault.fix == _add_replica_hint(group, risk))
-    if fault and needs_tracker and (needs_replica or fault is of_trackers):
-        fault = fault._replace(fix=_add_device_hint(group, risk))
-    if fault:
-        sentence = f"{group}: none ({fault.reason}). {fault.fix}"
-    else:
-        sentence = f"{group}: tolerates the loss of one device"
-        if risk.lost:
-            sentence += f" ({format_count(risk.lost, 'earlier version')} already lost)"
+    if of_trackers is not None and needs_tracker:
+        of_trackers = of_trackers._replace(fix=_add_tracker_hint(group, risk))
     return r.RedundancyStatus(
         group=group,
-        tolerates_device_loss=not fault,
         files=risk.files,
         at_risk=risk.at_risk,
-        sentence=sentence,
-        checks=[
-            _check("Two replicas on different devices", of_replicas),
-            _check("Every version on both replicas", of_files),
-            _check("Three trackers on different devices", of_trackers),
-        ],
-        next_step=fault.fix if fault else "",
+        durability=_durability(group, risk),
+        availability=_answer("Does sync continue if a device is off?", of_trackers),
+        replication=_replication(group, risk) if risk.replicas else None,
         replicas=msgspec.convert(risk.replicas, list[r.Replica], from_attributes=True),
-        needs_replica=needs_replica,
+        tracker_offers=msgspec.convert(risk.tracker_offers, list[r.TrackerOffer], from_attributes=True),
         needs_tracker=needs_tracker,
     )
 
 
-def _check(requirement: str, fault: _Fault | None) -> r.RedundancyCheck:
-    return r.RedundancyCheck(requirement=requirement, problem=fault.reason if fault else "")
+def _answer(question: str, fault: _Fault | None) -> r.SafetyAnswer:
+    if fault is None:
+        return r.SafetyAnswer(question=question, answer="yes")
+    return r.SafetyAnswer(question=question, answer="no", reason=fault.reason, next_step=fault.fix)
+
+
+def _durability(group: str, risk: t.RiskResponse) -> r.SafetyAnswer:
+    question = f"Are the files of {group} safe if a device is lost?"
+    share = risk.most_at_risk
+    if share is None:
+        return _answer(question, None)
+    if share.copies.is_copying:
+        reason = f"the latest changes to {share.name} are being copied"
+        return r.SafetyAnswer(question=question, answer="soon", reason=reason)
+    if share.copies.has_unverified_spare:
+        others = format_count(share.copies.uncounted, "device")
+        reason = f"{share.name} is on {others} of readers or access keys, whose copies are not verified"
+        return r.SafetyAnswer(question=question, answer="probably", reason=reason)
+    fault = _copy_problem(group, share)
+    if risk.at_risk > 1:
+        fault = fault._replace(reason=f"{fault.reason} ({risk.at_risk} shares lack a second copy)")
+    return _answer(question, fault)
+
+
+def _copy_problem(group: str, share: ShareAtRisk) -> _Fault:
+    """Return why a share would not survive the loss of a device."""
+    name = share.name
+    sync_it = f"Sync all of it on another device: {command_line('sync add', group)}"
+    if absent := [device_label(holder) for holder in share.holders if not holder.counts]:
+        devices = format_names(absent)
+        return _Fault(f"{name} depends on {devices}, not seen for over a day", f"Start {devices}.")
+    if len(share.holders) > 1:
+        return _Fault(f"all copies of {name} are on the same machine", sync_it)
+    if share.holders:
+        what = f"all of {name}" if share.has_parts else name
+        return _Fault(f"only {device_label(share.holders[0])} has {what}", sync_it)
+    if share.copies.uncounted:
+        return _Fault(f"only one device of a reader or an access key has {name}", sync_it)
+    if share.has_parts:
+        return _Fault(f"no single device has all of {name}", sync_it)
+    return _Fault(
+        f"no device offers the latest version of {name}",
+        f"Share it again, or choose an earlier version to restore: {command_line('log', f'{group}/{name}')}",
+    )
+
+
+def _replication(group: str, risk: t.RiskResponse) -> r.SafetyAnswer:
+    question = f"Do two replicas of {group} have all its versions?"
+    of_replicas, of_files = _replica_problem(group, risk), _file_problem(group, risk)
+    # A version that no replica can download comes first, because more replicas would not help.
+    is_unavailable = risk.weakest is not None and (risk.weakest.is_claimed or not risk.weakest.holder)
+    if is_unavailable and risk.most_at_risk is not None and risk.most_at_risk.copies.is_copying:
+        return (
+            _answer(question, of_replicas)
+            if of_replicas
+            else r.SafetyAnswer(question=question, answer="soon")
+        )
+    fault = (of_files if is_unavailable else None) or of_replicas or of_files
+    if fault is None and risk.lost:
+        reason = f"except for {format_count(risk.lost, 'earlier version')} that no device has any more"
+        return r.SafetyAnswer(question=question, answer="yes", reason=reason)
+    return _answer(question, fault)
 
 
 def _replica_problem(group: str, risk: t.RiskResponse) -> _Fault | None:
@@ -183,7 +232,7 @@ def _file_problem(group: str, risk: t.RiskResponse) -> _Fault | None:
         return _Fault(f"{weak.name} is only on devices of readers or access keys, which do not count", step)
     if not weak.holder:
         return _Fault(
-            f"no device has the latest version of {weak.name}",
+            f"no device has all of the latest version of {weak.name}",
             f"Share it again, or {_give_up_hint(group, weak)}",
         )
     holder = weak.holder
@@ -246,12 +295,12 @@ def _add_replica_hint(group: str, risk: t.RiskResponse) -> str:
     return f"Add one: {adding}"
 
 
-def _add_device_hint(group: str, risk: t.RiskResponse) -> str:
-    """Return the next step towards one more device that is both a replica and a tracker."""
-    for replica in risk.replicas:
-        if replica.tracker == "requested" and not replica.offline_since:
-            approval = command_line("replica approve", group, device_label(replica), tracker=True)
-            return f"An operator can approve a pending device, which gives it the CA key: {approval}"
-    if joining := [device_label(replica) for replica in risk.replicas if replica.tracker == "approved"]:
+def _add_tracker_hint(group: str, risk: t.RiskResponse) -> str:
+    """Return the next step towards a tracker on one more member's device."""
+    for offer in risk.tracker_offers:
+        if not offer.is_approved and not offer.offline_since:
+            approval = command_line("cluster approve", group, device_label(offer))
+            return f"{device_label(offer)} offers to run one. To give it full control, run on a device with a tracker: {approval}"
+    if joining := [device_label(offer) for offer in risk.tracker_offers if offer.is_approved]:
         return f"Wait for {format_names(joining)} to join. The other trackers must be able to connect to it."
-    return f"Run on each of three devices: {command_line('replica add', group, tracker=True)}"
+    return f"Run on another device in the same network: {command_line('cluster offer', group)}"

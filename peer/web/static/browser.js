@@ -174,7 +174,7 @@ export function Folder({
   const local = localOf(file);
   const status = shareStatus(file, local);
   const [tries, setTries] = useState(0);
-  // All files of a share have the same number of copies, so that column cannot sort them.
+  // Copies are counted only for whole shares.
   const order = wantedOrder.sort === "copies" ? { sort: "name", descending: false } : wantedOrder;
   const source = useFolder(file, path, search, order, `${revisionOf(local)} ${tries} ${file.seeders > 0}`);
   const selection = useSelection(source, MARKED_MAX);
@@ -211,8 +211,8 @@ export function Folder({
     <button onClick=${() => setTries(tries + 1)}>Try again</button><//>`
   }
     <${FileTable} sourceRef=${sourceRef} label=${`Files in ${path.at(-1) ?? file.name}`} source=${source} order=${order} onOrder=${onOrder} selection=${selection}
-      columns=${COLUMNS.map((column) => ({ ...column, sorts: column.sorts && column.name !== "copies" }))}
-      cells=${(item) => html`<${Cells} item=${{ ...item, file }} local=${local} group=${group} onOpen=${onOpen}/>`}>
+      columns=${COLUMNS.filter((column) => column.name !== "copies")}
+      cells=${(item) => html`<${Cells} item=${{ ...item, file }} hasCopies=${false} local=${local} group=${group} onOpen=${onOpen}/>`}>
       ${placeholder()}<//>
     <${SelectionBar} selection=${selection} onGet=${downloadSelected}>
       ${source.total > 0 && html`<span>${search ? `${source.total.toLocaleString("en")} found.` : pluralize(source.total, "item")}</span>`}

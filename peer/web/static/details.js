@@ -1,4 +1,4 @@
-// The details dialog of a file: its preview, the devices that have it, its rollout, and its version history.
+// The details dialog of a file: its preview, the devices that have it, and its version history.
 
 import { html, useState } from "/preact.js";
 import { callAction } from "/api.js";
@@ -77,7 +77,7 @@ function DetailsBody({ group, file, entry, name, row, me, onClose }) {
         change?.changed_by &&
         html`<${Fact} label="Shared">${formatTime(change.shared_at)}, by <bdi>${displayName(change.changed_by, me)}</bdi><//>`
       }
-      ${!old && html`<${Copies} file=${file} row=${row}/><${Rollout} file=${file}/>`}
+      ${!old && html`<${Devices} file=${file} row=${row}/>`}
     </dl>
     ${!old && !isGone && html`<${LocalStatus} group=${group} file=${file} entry=${path && entry} row=${row} onClose=${onClose}/>`}
     ${!old && row?.swarm && html`<${Swarm} swarm=${row.swarm}/>`}
@@ -85,49 +85,43 @@ function DetailsBody({ group, file, entry, name, row, me, onClose }) {
       onPreview=${(entry || file).kind === "file" && setOld}/>`;
 }
 
-/** The devices that have a complete copy of the current version. */
-function Copies({ file, row }) {
-  const { manifest_id, seeders, copies } = file;
-  const info = useQuery(
-    "files.info",
-    { shared: shareRef(file) },
-    [manifest_id, seeders, copies?.all, row?.state],
-    0,
-  ).data;
+const SYNC_STATUSES = {
+  done: "has the parts that it syncs",
+  fetching: "is downloading it",
+  failed: "failed to sync it",
+  offline: "is offline",
+};
+
+/** One list of the devices that have all of the current version, and of those that sync it. */
+function Devices({ file, row }) {
+  const rollout = useQuery("client.rollout", { shared: versionRef(file) }, null, ROLLOUT_POLL_MS).data;
+  const changes = [file.manifest_id, file.seeders, file.copies?.all, row?.state, rollout?.done];
+  const info = useQuery("files.info", { shared: shareRef(file) }, changes, 0).data;
   if (!info) {
     return null;
   }
-  const holders = info.holders.length ? info.holders : info.peers.filter((peer) => peer.complete);
-  const count = Math.max(info.copies?.all || 0, holders.length);
-  const describeHolder = (holder) => {
-    const name = holder.device ? `${holder.user}/${holder.device}` : holder.user;
-    return holder.offline_since ? `${name} (offline)` : name;
-  };
-  return html`<${Fact} label="Copies">
-    <span class=${count < 2 ? "state waiting" : ""}>${count ? `On ${pluralize(count, "device")}` : "No device has a complete copy"}</span>
-    <ul class="quiet">${holders.slice(0, NAMES_MAX).map((holder) => html`<li key=${holder.peer_id}><bdi>${describeHolder(holder)}</bdi></li>`)}
-      ${count > NAMES_MAX && html`<li>and ${pluralize(count - NAMES_MAX, "other")}</li>`}</ul><//>`;
-}
-
-/** The sync status of this version on the devices that sync the group. The trackers list at most 100. */
-function Rollout({ file }) {
-  const rollout = useQuery("client.rollout", { shared: versionRef(file) }, null, ROLLOUT_POLL_MS).data;
-  const behind = rollout ? rollout.fetching + rollout.failed + rollout.offline : 0;
-  if (!rollout || !(rollout.done + behind)) {
-    return null;
+  const devices = new Map(); // A device that needs attention keeps its place at the top.
+  for (const device of rollout?.devices ?? []) {
+    if (device.sync_status !== "unwanted") {
+      devices.set(device.peer_id, { ...device, note: SYNC_STATUSES[device.sync_status] });
+    }
   }
-  const listed = rollout.devices
-    .filter((device) => !["done", "unwanted"].includes(device.sync_status))
-    .slice(0, NAMES_MAX);
-  const statusText = { offline: "is offline", fetching: "is downloading it", failed: "failed to sync it" };
-  return html`<${Fact} label="Rollout">
-    ${rollout.done.toLocaleString("en")} of ${(rollout.done + behind).toLocaleString("en")} ${rollout.done === 1 ? "has" : "have"} it
-    <ul class="quiet">${listed.map(
-      (device) => html`<li key=${device.peer_id} class=${device.sync_status === "failed" ? "state bad" : ""}>
-        <bdi>${device.user}/${device.device}</bdi> ${statusText[device.sync_status]}${device.reason && html`: <bdi>${device.reason}</bdi>`}</li>`,
-    )}
-      ${behind > listed.length && html`<li>and ${pluralize(behind - listed.length, "other")}</li>`}
-      ${rollout.is_list_full && html`<li>There may be more devices. The trackers' list is full.</li>`}</ul><//>`;
+  for (const holder of [...info.peers.filter((peer) => peer.complete), ...info.holders]) {
+    const known = devices.get(holder.peer_id);
+    if (known?.sync_status !== "failed") {
+      const note = holder.offline_since ? "has it, and is offline" : "has it";
+      devices.set(holder.peer_id, { ...holder, device: holder.device || known?.device, note });
+    }
+  }
+  const syncing = rollout ? rollout.done + rollout.fetching + rollout.failed + rollout.offline : 0;
+  const others = Math.max(devices.size, syncing) - NAMES_MAX;
+  const line = ({ peer_id, user, device, sync_status, note, reason }) => {
+    return html`<li key=${peer_id} class=${sync_status === "failed" ? "state bad" : ""}>
+      <bdi>${device ? `${user}/${device}` : user}</bdi> ${note}${reason && html`: <bdi>${reason}</bdi>`}</li>`;
+  };
+  return html`<${Fact} label="Devices"><ul>${[...devices.values()].slice(0, NAMES_MAX).map(line)}
+    ${others > 0 && html`<li class="quiet">and ${pluralize(others, "other")}</li>`}
+    ${!devices.size && html`<li>No single device has all of it</li>`}</ul><//>`;
 }
 
 /** The file's status on this device, with buttons to download it, share changes, or show it in its folder. */

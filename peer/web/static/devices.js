@@ -37,8 +37,25 @@ async function removeDevice({ peer_id, node_ids }, name, showOutcome) {
 
 const nameOf = (device) => device.name || device.peer_id.slice(0, 12);
 
+/** Return whether this tab may still act as an operator. If not, say so, before the user has read a dialog in vain. */
+export async function isTabRecent() {
+  try {
+    await callAction("ui.check_tab", {});
+    return true;
+  } catch (error) {
+    await showDialog(
+      (close) => html`<${Dialog} title="Open Trimaran again" onClose=${close}><p>${error.message}</p>
+        <p>${highlightCommands(error.hint)}</p><//>`,
+    );
+    return false;
+  }
+}
+
 /** Confirm that a device of `user` is lost, lock it out, and show the invite for its replacement. */
 async function declareLost(user, device) {
+  if (!(await isTabRecent())) {
+    return;
+  }
   const text = html`It is locked out permanently, and its replicas no longer count. The files on its disk stay readable.
     ${" "}The access keys and unused invites of ${user} are revoked.
     ${

@@ -14,7 +14,7 @@ import { Stepper } from "/gallery.js";
 import { runSingleJob } from "/jobs.js";
 import { InviteDialog } from "/links.js";
 import { People } from "/people.js";
-import { Redundancy } from "/replicas.js";
+import { Safety } from "/safety.js";
 import { isAccessKey } from "/roles.js";
 import { folderRoute, routeTo, setSearch, shareRef } from "/routes.js";
 import {
@@ -130,7 +130,7 @@ export function Group({
         <input ref=${picker} type="file" multiple hidden onChange=${sharePicked}/>
         ${isInFolder && html`<input ref=${folderPicker} type="file" webkitdirectory hidden onChange=${sharePicked}/>`}`
       }</div>
-    ${!isOffline && html`<${Redundancy} group=${group} files=${files}/>`}
+    ${!isOffline && html`<${Safety} group=${group} files=${files}/>`}
     <div class="tab-line"><${Tabs} group=${group} tab=${tab}/>
       ${folder && html`<button class="plain" onClick=${() => setOpened(itemOfShare(folder))}><${Icon} name="clock"/>Versions</button>`}
       ${offersSync && html`<button class="plain" onClick=${() => setDialog("sync")}><${Icon} name="sync"/>Sync</button>`}

@@ -314,7 +314,7 @@ export const COLUMNS = [
  * The cells for `COLUMNS`. In Transfers, `item.file` and `group` are missing if the share is no longer
  * listed.
  */
-export function Cells({ item, local, group, onOpen }) {
+export function Cells({ item, local, group, onOpen, hasCopies = true }) {
   const { file, entry } = item;
   const status = itemStatus(item, local);
   const onGet = () =>
@@ -362,20 +362,20 @@ export function Cells({ item, local, group, onOpen }) {
     <td class="column-modified" title=${item.modified && !entry ? `Shared by ${file.shared_by}` : null}>
       ${item.modified && formatTime(item.modified)}</td>
     <td class="column-size">${item.kind !== "link" && formatSize(item.size)}</td>
-    <td class="column-copies">${file?.copies && html`<${Copies} ...${file.copies} isMarked=${!entry}/>`}</td>
+    ${hasCopies && html`<td class="column-copies">${!entry && file?.copies && html`<${Copies} ...${file.copies}/>`}</td>`}
     <td class="column-here">${localIndicator()}</td>
     <td class="actions"><${Menu} label=${`Actions for ${item.name}`}
       items=${menuOf({ item, local, status, group, onOpen: open, onGet })}/></td>`;
 }
 
-/** The number of copies. Entries in a folder show the share's count, but only the share's row warns. */
-function Copies({ all, online, replicas, wanted, at_risk, uncounted, isMarked }) {
-  const warning = at_risk ? "Too few copies" : replicas < wanted && "Under-replicated";
-  const others = uncounted ? `, and ${uncounted} of readers or access keys` : "";
-  const title = `${pluralize(all, "device has", "devices have")} it, ${online} online${others}`;
-  if (!warning || !isMarked) {
-    return html`<span title=${title}>${all}</span>`;
+/** The number of devices that have all of a share. The trackers do not count the copies of single files in it. */
+function Copies({ all, online, uncounted, is_copying }) {
+  const total = all + uncounted;
+  if (is_copying) {
+    return html`<span class="state moving" role="img" aria-label="Being copied" title="Being copied"><${Icon} name="sync"/></span>`;
   }
-  return html`<span class="state waiting" title=${`${warning}: ${title}`}><${Icon} name="warning"/>
-    <span class="unseen">${warning}: </span>${all}</span>`;
+  if (!total) {
+    return html`<span title="No single device has all of the current version">–</span>`;
+  }
+  return html`<span title=${`${pluralize(total, "device has", "devices have")} all of it, ${online + uncounted} online`}>${total}</span>`;
 }

@@ -204,37 +204,35 @@ export async function sharePath(target, { path, name, sync }) {
   let answers = {}; // The options of the last attempt. The synced folder gets the same answers about secrets.
   const share = (options) => {
     answers = options;
-    return callAction("client.share", { path, group, replace, ...options }).catch(
-      async (failure) => {
-        // Any member may seed identical content, so only the daemon knows whether this is a replacement.
-        if (["conflict", "denied"].includes(failure.code) && forbidden.size) {
-          throw cannotReplaceError(target, name);
-        }
-        if (failure.code === "mass-deletion") {
-          const prompt = {
-            title: `Share ${name} anyway?`,
-            text: failure.message,
-            yes: "Share",
-            danger: true,
-          };
-          return (await showPrompt(prompt)) && share({ ...options, allow_mass_deletion: true });
-        }
-        if (failure.code !== "secrets") {
-          throw failure;
-        }
-        const answer = await showPrompt({
-          title: "Share files that look like secrets?",
-          text: `${failure.message} ${failure.details.join("; ")}.`,
-          yes: `Share it with all of ${group}`,
+    return callAction("client.share", { path, group, replace, ...options }).catch(async (failure) => {
+      // Any member may seed identical content, so only the daemon knows whether this is a replacement.
+      if (["conflict", "denied"].includes(failure.code) && forbidden.size) {
+        throw cannotReplaceError(target, name);
+      }
+      if (failure.code === "mass-deletion") {
+        const prompt = {
+          title: `Share ${name} anyway?`,
+          text: failure.message,
+          yes: "Share",
           danger: true,
-          other: "Exclude",
-        });
-        // The answer covers only the listed files. Any other secret leads to another question.
-        const option = answer === "other" ? "exclude" : "allow_secrets";
-        const patterns = failure.details.map((detail) => detail.split(": ")[0]);
-        return answer && share({ ...options, [option]: [...(options[option] ?? []), ...patterns] });
-      },
-    );
+        };
+        return (await showPrompt(prompt)) && share({ ...options, allow_mass_deletion: true });
+      }
+      if (failure.code !== "secrets") {
+        throw failure;
+      }
+      const answer = await showPrompt({
+        title: "Share files that look like secrets?",
+        text: `${failure.message} ${failure.details.join("; ")}.`,
+        yes: `Share it with all of ${group}`,
+        danger: true,
+        other: "Exclude",
+      });
+      // The answer covers only the listed files. Any other secret leads to another question.
+      const option = answer === "other" ? "exclude" : "allow_secrets";
+      const patterns = failure.details.map((detail) => detail.split(": ")[0]);
+      return answer && share({ ...options, [option]: [...(options[option] ?? []), ...patterns] });
+    });
   };
   await runSingleJob("Reading", { name }, async () => {
     const report = await share({}).catch(addShareHints);

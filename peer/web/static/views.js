@@ -103,6 +103,18 @@ const replicationLag = (node, leader) =>
     ? pluralize(Math.max(0, leader.committed - node.applied), "entry", "entries")
     : "–";
 
+/** What the state of the trackers means for the user. */
+function outlook({ quorum, nodes }) {
+  if (!quorum) {
+    return "Changes must wait until a majority is online. Downloads continue.";
+  }
+  const voters = nodes.filter((node) => !["learner", "removed"].includes(node.role));
+  const working = voters.filter((node) => node.reachable && node.disk !== "stalled");
+  return working.length - 1 > voters.length / 2
+    ? "Sync works, and continues if one of them goes offline."
+    : "Sync works, but pauses if one more goes offline.";
+}
+
 export function Trackers({ trackers }) {
   const nodes = trackers?.nodes ?? [];
   const reached = nodes.filter((node) => node.reachable).length;
@@ -116,14 +128,14 @@ export function Trackers({ trackers }) {
     ${
       nodes.length > 0 &&
       html`<section class="card">
-      <p role="status">${summary} ${leader ? `${leader.id} leads term ${trackers.term}.` : `Term ${trackers.term} has no leader.`}
-        ${" "}${!trackers.quorum && "There is no quorum, so changes must wait until a majority is online. Downloads continue."}</p>
+      <p role="status">${summary} <strong>${outlook(trackers)}</strong></p>
       <table class="list"><thead><tr><th>Tracker</th><th class="wide-only">Address</th><th>Status</th><th class="number" title="Committed log entries that the tracker has yet to apply">Lag</th></tr></thead>
         <tbody>${nodes.map((node) => {
           return html`<tr key=${node.id}><td>${node.id}</td><td class="quiet wide-only">${node.address}</td>
           <td class=${`state ${node.reachable && node.disk !== "stalled" ? "" : "bad"}`}>${nodeStatus(node, leader)}</td>
           <td class="number">${replicationLag(node, leader)}</td></tr>`;
-        })}</tbody></table></section>`
+        })}</tbody></table>
+      <p class="quiet">${leader ? `Raft: ${leader.id} leads term ${trackers.term}.` : `Raft: term ${trackers.term} has no leader.`}</p></section>`
     }`;
 }
 

@@ -16,7 +16,6 @@ from state_machine.rules.content.removed_files import record_holder
 from state_machine.rules.permissions import require_admin, require_member, require_trusted_member
 from state_machine.rules.registry import rule
 from state_machine.rules.swarms import delete_replica_row, emit_replicas_changed, remove_from_group_swarms
-from state_machine.rules.validation import check_hash
 from state_machine.state.rows import Replica, ReplicaAssignment, file_key, replica_key, swarm_key
 from state_machine.state.state import State
 
@@ -45,11 +44,6 @@ def put_replica(state: State, command: PutReplica, draft: Draft) -> None:
         ):
             raise RuleError(Error.TOO_MANY_PENDING_REPLICAS, group=group)
         state.replicas.put(group, peer_id, Replica(user))
-        emit_replicas_changed(draft, group)
-    replica = _find_replica(state, group, peer_id)
-    if command.tracker_request not in ("", replica.tracker_request):
-        check_hash(command.tracker_request, "tracker_request")
-        state.replicas.put(group, peer_id, replace(replica, tracker_request=command.tracker_request))
         emit_replicas_changed(draft, group)
 
 

@@ -16,18 +16,23 @@ from testkit.trackers.in_memory import reachable, unreachable
 from testkit.waiting import eventually, until
 from trimaran.errors import Exit
 from trimaran.reports import Progress, RedundancyStatus, State
+from trimaran_cli.commands.files.ls import format_copies
 
-YES = "boats: tolerates the loss of one device"
+YES = "all its versions? Yes"
 
 
 async def says(crew: Crew, *parts: str) -> RedundancyStatus:
     """Wait until the report contains these parts. These tests pin its wording and its commands."""
-    report = await eventually(
-        lambda: crew["ana"].replicas.redundancy("boats"),
-        lambda found: all(part in found.sentence for part in parts),
-    )
-    assert report.tolerates_device_loss == report.sentence.startswith("boats: tolerates")
-    return report
+
+    def has_parts(report: RedundancyStatus) -> bool:
+        texts = [
+            f"{answer.sentence} {answer.next_step}"
+            for answer in (report.durability, report.replication)
+            if answer
+        ]
+        return any(all(part in text for part in parts) for text in texts)
+
+    return await eventually(lambda: crew["ana"].replicas.redundancy("boats"), has_parts)
 
 
 async def until_seeders(crew: Crew, version: int, count: int) -> None:
@@ -40,8 +45,8 @@ async def until_seeders(crew: Crew, version: int, count: int) -> None:
 async def test_status_asks_for_two_replicas_and_lists_the_pending_ones(crew: Crew) -> None:
     await crew.share(write(crew.directory / "model", weights=b"1"), wait=False)
     await (await crew.start("eve")).get("boats/model", crew.directory / "eves")
-    report = await says(crew, "0 of 2 replicas", "trimaran replica add boats")
-    assert [bool(check.problem) for check in report.checks] == [True, True, False]
+    report = await says(crew, "is lost? Yes.")
+    assert (report.availability.answer, report.replication) == ("yes", None)
     await crew.add_replica("ben")
     await crew.until_replicated("model", 1)
     await says(crew, "1 of 2 replicas, on ben/ben", "trimaran replica add boats")
@@ -55,7 +60,6 @@ async def test_status_asks_for_two_replicas_and_lists_the_pending_ones(crew: Cre
     await crew.set_replication_factor(2)
     report = await says(crew, YES)
     assert [replica.user for replica in report.replicas if not replica.accepted] == ["dan"]
-    assert [check.problem for check in report.checks] == ["", "", ""]
 
 
 async def test_a_copy_counts_although_its_daemon_stops_before_the_next_announcement(
@@ -100,10 +104,10 @@ async def test_status_looks_at_each_version_that_a_device_has(crew: Crew) -> Non
     shutil.rmtree(model)
     for user in ("ben", "cho"):
         await crew.start(user)
-    await says(crew, "no device has the latest version of model", "trimaran restore boats/model@3")
+    await says(crew, "no device has all of the latest version of model", "trimaran restore boats/model@3")
     await until_seeders(crew, version=3, count=2)
     await crew["ana"].restore("boats/model@3")
-    await says(crew, "boats: tolerates the loss of one device (1 earlier version already lost)")
+    await says(crew, "versions? Yes: except for 1 earlier version")
 
     await crew["ben"].stop()
     crew.backdate_shutdown("ben", 2 * DAY_MS)
@@ -129,7 +133,7 @@ async def test_redundancy_needs_online_replicas_and_an_admin_can_fix_each_proble
         await says(crew, f"trimaran replica remove boats {user}/{user}")
         await crew["ana"].replicas.remove("boats", user)
     await crew.add_replica("ana")
-    await says(crew, "boats: tolerates the loss of one device (1 earlier version already lost)")
+    await says(crew, "versions? Yes: except for 1 earlier version")
 
 
 async def test_an_admin_can_give_up_what_only_a_lost_device_has(crew: Crew) -> None:
@@ -240,3 +244,40 @@ async def test_an_access_key_waits_although_its_own_copy_is_not_counted(
     else:
         assert (await waiting).replicas == 1
         assert (crew.replica("ben") / "model/weights").read_bytes() == b"1"
+
+
+async def test_the_answer_names_what_the_files_depend_on(crew: Crew) -> None:
+    await crew.share(write(crew.directory / "model", weights=b"1"), wait=False)
+    await says(crew, "is lost? No: only ana/ana has model.", "trimaran sync add boats")
+    await (await crew.start("ben", "ana")).get("boats/model", crew.directory / "bens")
+    await says(crew, "is lost? No: all copies of model are on the same machine.")
+    await (await crew.start("eve")).get("boats/model", crew.directory / "eves")
+    await says(crew, "is lost? Yes.")
+    await crew["eve"].stop()
+    await says(crew, "is lost? Yes.")
+    crew.backdate_shutdown("eve", 2 * DAY_MS)
+    await says(crew, "is lost? No: model depends on eve/eve", "Start eve/eve.")
+    await crew["ana"].call(lambda client: client.members.role("boats", "eve", "reader"))
+    await crew.start("eve")
+    await says(crew, "is lost? Probably")
+
+
+@pytest.mark.parametrize("shared", ["boats", "boats/site"])
+async def test_a_save_on_a_device_with_selective_sync_causes_no_alarm(crew: Crew, shared: str) -> None:
+    ana, ben, cho = crew["ana"], await crew.start("ben"), await crew.start("cho")
+    sites = {user: crew.directory / f"{user}s/site" for user in ("ana", "ben", "cho")}
+    await ana.sync.add("boats/site", write(sites["ana"], notes="one", raw="large"))
+    await ben.sync.add("boats/site", sites["ben"], exclude=["raw"])
+    await cho.sync.add(shared, sites["cho"] if "/" in shared else sites["cho"].parent)
+    await ana.rollout("boats/site", wait=True, expect=3)
+    await says(crew, "is lost? Yes.")
+
+    async def has_spread() -> bool:
+        (share,) = await ana.ls("boats")
+        answer = (await ana.replicas.redundancy("boats")).durability
+        assert share.version == 1 or answer.answer in ("yes", "soon"), answer
+        assert format_copies(share.copies) in ("2", "copying")
+        return share.version == 2 and answer.answer == "yes"
+
+    write(sites["ben"], notes="one and two")
+    await until(has_spread)

@@ -22,7 +22,7 @@ from cluster.client.ca_rotation import rotate_ca
 from cluster.client.errors import TrackerError, Unavailable
 from cluster.node.certificates.authority import https_context
 from peer.home.saved_login import load_login
-from state_machine.commands import PutReplica
+from state_machine.commands import PutTrackerOffer
 from state_machine.schema.names import ANY_KEY
 from testkit.logins import make_login
 from testkit.peers.devices import GROUP, Device
@@ -145,8 +145,7 @@ async def test_only_the_requesting_device_redeems_an_approved_tracker_request(
 ) -> None:
     """An impostor can claim that the request was approved, and thereby receive its secret."""
     ada, secret = await tls_devices.add("ada"), new_secret()
-    await ada.replicas.add(GROUP, tmp_path / "replica")
-    await ada.internals.host.write(PutReplica(GROUP, ada.peer_id, tracker_request=hash_secret(secret)))
+    await ada.internals.host.write(PutTrackerOffer(GROUP, ada.peer_id, hash_secret(secret)))
     operator, client = tls_devices.trackers.client("n1", operator=True), tls_devices.trackers.client("n1")
     await operator.create_cluster_invite(t.TrackerGrantBody(peer_id=ada.peer_id), hash_secret(secret), 600)
     csr, peer_csr = (certificates.make_csr(certificates.new_key(), "n4") for _ in range(2))

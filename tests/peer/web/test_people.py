@@ -83,7 +83,7 @@ async def test_an_owner_manages_a_group_in_the_web_ui(browser: Browser, tmp_path
         ana.answer("start", "--name", "ana", "--listen", "0.0.0.0:0", "--base-port", str(free_base_port(1)))
         ana.answer("share", str(tmp_path / "route.gpx"), "--group", "crew")
         page = await people_of(browser, ana.answer("ui", "--print")["address"])
-        await page.get_by_text("No redundancy yet: 0 of 3 steps done.").wait_for()
+        await page.get_by_text("Sync may pause if a device is off.").wait_for()
 
         revoked = await invite(page)
         await button(page, "Invite").click()
@@ -108,7 +108,7 @@ async def test_an_owner_manages_a_group_in_the_web_ui(browser: Browser, tmp_path
         keys_page = await people_of(browser, server.answer("ui", "--print")["address"])
         await keys_page.get_by_text("No device replicates or syncs this group.").wait_for()
         assert await section(keys_page, "People").get_by_role("button").count() == 0
-        assert await keys_page.get_by_role("group", name="Redundancy").count() == 0
+        assert await keys_page.get_by_role("group", name="Safety").count() == 0
         await keys_page.close()
         await invite(page)
         await section(page, "Invites").get_by_text("Member, by ana").wait_for()
@@ -153,14 +153,14 @@ async def test_controls_depend_on_the_role_and_redundancy_tracks_the_replicas(
     (tmp_path / "model").write_text("weights")
     await ana.share(tmp_path / "model", "boats")
     anas = await people_of(browser, await ana.ui())
-    redundancy = anas.get_by_role("group", name="Redundancy")
+    redundancy = anas.get_by_role("group", name="Safety")
 
     async def expect_in_checklist(text: str) -> None:
-        await button(redundancy, "Checklist").click()
+        await button(redundancy, "Safety").click()
         await anas.get_by_role("dialog").get_by_text(text).wait_for()
         await button(anas, "Close").click()
 
-    await button(redundancy, "Use this device").click()
+    await button(anas, "Add a replica here").click()
     await button(anas, "Choose…").click()
     await button(anas, "disk").click()
     await button(anas, "Store in disk").click()
@@ -179,7 +179,7 @@ async def test_controls_depend_on_the_role_and_redundancy_tracks_the_replicas(
     await button(bens, "Add replica").click()
     await button(redundancy, "Approve ben/ben").wait_for()
     await expect_in_checklist("awaiting approval: ben/ben")
-    await bens.get_by_text("This device awaits an admin's approval.").wait_for()
+    await bens.get_by_text("an admin must approve it in this list").wait_for()
     await button(redundancy, "Approve ben/ben").click()
     await confirm(anas, "Approve")
 
@@ -197,10 +197,10 @@ async def test_controls_depend_on_the_role_and_redundancy_tracks_the_replicas(
     async def same_device(_host: Host, nodes: list[t.NodeView]) -> list[str]:
         return ["nas" for _ in nodes]
 
-    await refresh_and_expect("boats: tolerates the loss of one device")
+    await refresh_and_expect("Files are safe if a device is lost. Sync continues")
     with monkeypatch.context() as patch:
         patch.setattr(redundancy_report, "_devices_of", same_device)
-        await refresh_and_expect("No redundancy right now: trackers")
+        await refresh_and_expect("Sync may pause")
         await expect_in_checklist("run on the same device")
 
     await anas.get_by_role("link", name="Files").click()
@@ -225,7 +225,7 @@ async def test_controls_depend_on_the_role_and_redundancy_tracks_the_replicas(
     await choose(anas, "ben", "Make reader")
     await confirm(anas, "Change the role", "This revokes the replica ben/ben.")
     await expect_in_checklist("1 of 2 replicas, on ana/ana")
-    await bens.get_by_role("group", name="Redundancy").wait_for(state="detached")
+    await bens.get_by_role("group", name="Safety").wait_for(state="detached")
     assert await button(bens, "Invite").count() + await section(bens, "Public links").count() == 0
     await bens.close()
 
@@ -257,7 +257,7 @@ async def test_controls_depend_on_the_role_and_redundancy_tracks_the_replicas(
     await confirm(anas, "Change the role")
     await button(anas, "Remove this replica").click()
     await confirm(anas, "Remove replica")
-    await expect_in_checklist("0 of 2 replicas")
+    await section(anas, "Devices").get_by_role("row", name="ana/ana").wait_for(state="detached")
     await choose(anas, "ana", "Delete the group")
     await anas.get_by_label("Type boats to delete it").fill("boat")
     await confirm(anas, "Delete the group")
@@ -269,8 +269,8 @@ async def test_controls_depend_on_the_role_and_redundancy_tracks_the_replicas(
 
     monkeypatch.setattr(redundancy_report, "RISK_SECONDS_MAX", 0.5)
     await unreachable(devices.trackers)
-    await refresh_and_expect("The redundancy of boats cannot be checked right now.")
-    await button(redundancy, "Checklist").click()
+    await refresh_and_expect("The safety of boats cannot be checked right now.")
+    await button(redundancy, "Safety").click()
     await anas.get_by_role("dialog").get_by_role("alert").wait_for()
 
 
@@ -299,3 +299,16 @@ async def test_assigning_the_reader_role_again_revokes_no_invite(devices: Device
         await ana.call(lambda client: client.members.role("boats", "ben", "reader"))
         left = await ana.call(lambda client: client.invites.list("boats"))
         assert (impact.invites, len(left)) == (revoked, 1 - revoked)
+
+
+async def test_an_old_tab_says_so_before_the_dialog(
+    devices: Devices, browser: Browser, tmp_path: Path
+) -> None:
+    ana = await devices.add("ana")
+    await devices.sign_in("ana", machine="laptop", home=tmp_path / "laptop")
+    page = await browser.open(await ana.call(lambda client: client._ui(0.0)))
+    await page.get_by_role("link", name="Settings").click()
+    await choose(page, "laptop", "This device is lost")
+    await page.get_by_role("dialog", name="Open Trimaran again").get_by_text("last 15 minutes").wait_for()
+    assert await button(page, "Lock it out").count() == 0
+    await assert_accessible(page)

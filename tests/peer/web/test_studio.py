@@ -21,12 +21,12 @@ from testkit.browser import Browser, assert_accessible, take_screenshot
 from testkit.cli_users import Person
 from testkit.network.ports import free_base_port, free_ports
 from testkit.processes import Process
-from testkit.waiting import until
+from testkit.waiting import eventually, until
 from trimaran.home import lock_holder, tracker_folder
 
 pytestmark = pytest.mark.slow
 
-SAFE = "Studio: tolerates the loss of one device"
+SAFE = "Files are safe if a device is lost. Sync continues if a device is off."
 WAIT_SECONDS = 120
 
 
@@ -113,8 +113,7 @@ class Desktop:
             process.kill()
 
     async def offer_itself(self) -> None:
-        await click(self.page, "Use this device")
-        await self.page.get_by_role("dialog").get_by_role("button", name="Add replica").click()
+        await click(self.page, "Safety", "Use this device", "Offer this device")
 
 
 @pytest.fixture
@@ -139,7 +138,7 @@ async def test_a_studio_needs_no_terminal(browser: Browser, desktops: list[Deskt
     await ana.page.get_by_label("Name of the new group").fill("Studio")
     await click(ana.page, "Create")
     await ana.page.get_by_text("Nothing is shared here yet").wait_for()
-    assert await ana.page.get_by_role("group", name="Redundancy").count() == 0
+    assert await ana.page.get_by_role("group", name="Safety").count() == 0
     await click(ana.page, "Share")
     await ana.page.get_by_role("menuitem", name="A folder").click()
     await click(ana.page.get_by_role("dialog"), "Campaign", "Share Campaign")
@@ -155,21 +154,22 @@ async def test_a_studio_needs_no_terminal(browser: Browser, desktops: list[Deskt
     def everywhere(name: str) -> list[Path]:
         return [desktop.campaign / name for desktop in (ana, ben, cho)]
 
-    # The checklist is complete from the start. Each device takes one action, and Ana approves it once.
-    await click(ana.page, "Checklist")
-    assert await ana.page.get_by_role("img", name="To do").count() == 3
-    await assert_accessible(ana.page)
-    await take_screenshot(ana.page, "redundancy")
-    await click(ana.page, "Close")
-    await ana.offer_itself()
+    # The synced folders make the files safe. Two more devices offer a tracker, and Ana approves each.
+    await ben.page.get_by_text("Files are safe if a device is lost. Sync may pause").wait_for()
+    await click(ben.page, "Safety")
+    await assert_accessible(ben.page)
+    await take_screenshot(ben.page, "redundancy")
+    await click(ben.page, "Close")
     for desktop, device in ((ben, "Ben/bens"), (cho, "Cho/chos")):
         await desktop.offer_itself()
-        await desktop.page.get_by_text("awaits an operator's approval").wait_for()
+        await desktop.page.get_by_text("offer awaits approval").wait_for()
+        await eventually(ana.page.title, lambda title: title == "(1) Trimaran")
         assert not tracker_folder(desktop.person.home).exists()
         await click(ana.page, f"Approve {device}")
         await assert_accessible(ana.page)
-        await click(ana.page, "Approve and share the CA key")
+        await click(ana.page, "Approve and give full control")
     await cho.page.get_by_text(SAFE).wait_for()
+    assert not [path for desktop in desktops for path in desktop.user_home.glob("Trimaran/*-replica")]
 
     # Cho's device loses power. Everybody edits, and Cho's edit of the brief conflicts with Ana's.
     cho.power_off()
@@ -223,6 +223,6 @@ async def test_a_studio_needs_no_terminal(browser: Browser, desktops: list[Deskt
     await click(replacement.page, "Sync", "Campaign", "Start syncing")
     await until_content("cover", replacement.campaign / "photos/cover.txt")
     await replacement.offer_itself()
-    await click(ben.page, "Approve Ana/anas-new", "Approve and share the CA key")
+    await click(ben.page, "Approve Ana/anas-new", "Approve and give full control")
     await replacement.page.get_by_text(SAFE).wait_for()
     await assert_accessible(replacement.page)

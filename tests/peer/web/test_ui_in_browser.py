@@ -153,11 +153,7 @@ async def test_file_table_supports_download_rename_and_removal(
 
     page = await browser.open(await ben.ui())
     await page.get_by_text("20 items").wait_for()
-    await (
-        page.get_by_role("group", name="Redundancy")
-        .get_by_text("one" if WANTS_SCREENSHOTS else "No redundancy")
-        .wait_for()
-    )
+    await page.get_by_role("group", name="Safety").get_by_text("if a device is off").wait_for()
     assert await page.evaluate(COUNT_VISIBLE_ROWS) >= 14
     await wait_until_first_row(page, "Contracts")
     await button(page, "Download regatta.mkv").click()

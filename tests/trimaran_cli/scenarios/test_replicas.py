@@ -19,7 +19,10 @@ from trimaran.home import has_tracker
 
 
 def redundancy(person: Person) -> str:
-    return str(person.answer("status")["redundancy"][0]["sentence"])
+    """Return whether sync continues without a device, and why not."""
+    return "{answer} {reason} {next_step}".format(
+        **person.answer("status")["redundancy"][0]["availability"]
+    ).strip()
 
 
 def follow_hint(person: Person, sentence: str) -> None:
@@ -48,23 +51,21 @@ def test_three_devices_tolerate_the_loss_of_any_one(person: Callable[[str], Pers
 
     link = ana.answer("invite", "create", "crew")["link"]
     assert "trimaran replica add crew" in ben.run("join", link, "--name", "ben").stderr
-    assert ana.rejection("replica", "approve", "crew", "ben/bens", "--tracker")[0] == Exit.NOT_FOUND
-    follow_hint(ben, redundancy(ana))  # Ben's device asks to become a replica and a tracker.
-    assert ben.rejection("replica", "approve", "crew", "ben/bens", "--tracker")[0] == Exit.DENIED
-    assert ana.rejection("replica", "approve", "crew", "bens", "--tracker")[0] == Exit.USAGE
+    assert ana.rejection("cluster", "approve", "crew", "ben/bens")[0] == Exit.NOT_FOUND
+    follow_hint(ben, redundancy(ana))  # Ben's device offers to run a tracker.
+    assert ben.rejection("cluster", "approve", "crew", "ben/bens")[0] == Exit.DENIED
+    assert ana.rejection("cluster", "approve", "crew", "bens")[0] == Exit.USAGE
     assert not has_tracker(ben.home)
-    follow_hint(ana, redundancy(ana))  # Ana approves both.
-    assert "1 of 2 replicas, on ben/bens" in redundancy(ana)
-    wait_until(
-        lambda: ana.answer("replica", "list", "crew")["replicas"][0]["tracker"] == "member",
-        60,
-        "Ben's tracker",
-    )
+    follow_hint(ana, redundancy(ana))  # Ana approves it.
+    wait_until(lambda: "there are two" in redundancy(ana), 60, "Ben's tracker")
+    assert ben.answer("replica", "list") == []
+    ben.answer("replica", "add", "crew")
+    follow_hint(ana, re.findall("An admin can approve it: .*", ana.run("status").stdout)[0])
     # Cho's device is a fresh server. One invite and one confirmation are enough.
     said = cho.on_terminal("join", ana.answer("invite", "create", "--tracker")["link"], typed="y\n")
     assert "logged in as ana" in said and "crew-replica: " in said and "approval" not in said
     assert "You can switch this device off." in ana.run("share", str(film), "--wait").stdout
-    wait_until(lambda: redundancy(ana) == "crew: tolerates the loss of one device", 60, "three trackers")
+    wait_until(lambda: redundancy(ana) == "yes", 60, "three trackers")
 
     ana.answer("stop")
     shutil.rmtree(ana.home)
@@ -86,7 +87,7 @@ def test_three_devices_tolerate_the_loss_of_any_one(person: Callable[[str], Pers
         != (ben.home / "tracker/ca/ca.key").read_bytes()
         == (cho.home / "tracker/ca/ca.key").read_bytes()
     )
-    wait_until(lambda: "2 of 3 trackers" in redundancy(ben), 60, "two trackers")
+    wait_until(lambda: "there are two" in redundancy(ben), 60, "two trackers")
     assert dan.answer("join", ben.answer("invite", "create", "--tracker")["link"], "--name", "dan")[
         "admitted"
     ]

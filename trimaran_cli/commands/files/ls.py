@@ -38,8 +38,7 @@ def ls(
 ) -> None:
     """List the shares of a group, or the files in a share.
 
-    COPIES includes offline devices, and lists those of readers and access keys apart, because they do not count.
-    A share is at risk unless two devices that were online within a day have it.
+    COPIES counts the machines that have all of the current version, including offline ones.
     While no tracker is reachable, the list comes from this device's cache.
 
     A deleted share can be restored for 30 days, if a device still has it. Members who are not admins see only the shares
@@ -160,8 +159,9 @@ def _print_peers(out: Output, share: FileInfo) -> None:
         ("Swarm", f"{format_count(share.seeders, 'seeder')}, {format_count(share.leechers, 'leecher')}"),
     ]
     if share.copies is not None:
-        replicas = f"{share.copies.replicas} of {format_count(share.copies.wanted, 'replica')}"
-        rows.append(("Copies", f"{format_copies(share.copies)}; {replicas}"))
+        rows.append(("Copies", format_copies(share.copies)))
+        if share.copies.wanted:
+            rows.append(("Replicas", f"{share.copies.replicas} of {share.copies.wanted}"))
     holders = sorted(share.holders, key=lambda holder: not holder.is_in_replica)
     devices = [format_device(holder) + (", replica" if holder.is_in_replica else "") for holder in holders]
     rows += [("Devices", line) for line in abridged(devices, HOLDERS_SHOWN_MAX, "--json lists all")]
@@ -185,9 +185,19 @@ def format_copies(copies: CopyCount | None) -> str:
     """Return a table cell such as "3 (2 online)"."""
     if copies is None:
         return "-"
-    online = f" ({copies.online} online)" if copies.online != copies.all else ""
-    uncounted = f" + {copies.uncounted} on readers or keys" if copies.uncounted else ""
-    return f"{copies.all}{online}{uncounted}{', at risk' if copies.at_risk else ''}"
+    if copies.is_copying:
+        return "copying"
+    total = copies.all + copies.uncounted
+    if not total:
+        return "no full copy"  # Its files may well be on several disks, as with selective sync.
+    notes = []
+    if copies.online != copies.all:
+        notes.append(f"{copies.online + copies.uncounted} online")
+    if copies.uncounted:
+        notes.append(f"{copies.uncounted} on readers or keys")
+    if copies.colocated:
+        notes.append(f"{copies.colocated} more on the same machine")
+    return f"{total} ({', '.join(notes)})" if notes else str(total)
 
 
 def format_device(device: Device) -> str:

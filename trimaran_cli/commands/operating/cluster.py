@@ -31,7 +31,7 @@ from trimaran.formatting import format_parameters, format_time
 from trimaran.hints import command_line
 from trimaran.home import has_tracker
 from trimaran.key_directories import make_key_directory
-from trimaran_cli.commands.common.arguments import BasePort, OperatorFolder, Yes
+from trimaran_cli.commands.common.arguments import BasePort, GroupName, OperatorFolder, Yes
 from trimaran_cli.commands.common.prompts import ask_text, confirm
 from trimaran_cli.commands.start import suggest_autostart
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
@@ -379,6 +379,59 @@ async def rotate_ca(
             "Access keys stay valid on the devices that already use them. If a tracker was stolen, revoke them: "
             + command_line("cluster rotate-ca", stolen=True)
         )
+
+
+@app.command
+def offer(group: GroupName, /, *, common: CommonOptions = DEFAULTS) -> None:
+    """Offer to run a tracker on this device.
+
+    With trackers on three devices, sync continues while any one is off. They must be able to connect to each other,
+    as in one office. A tracker stores no files. It starts when an operator in the group approves it.
+
+    For example:
+
+        trimaran cluster offer crew
+    """
+    done = common.client.devices.offer_tracker(group)
+    common.output.result(
+        done, f"The tracker starts when an operator approves it. They see how in: {command_line('status')}"
+    )
+
+
+@app.command
+def approve(group: GroupName, device: str, /, *, yes: Yes = False, common: CommonOptions = DEFAULTS) -> None:
+    """Approve a device's offer to run a tracker.
+
+    The device gets the private key of the cluster's CA, and its user becomes an operator, who has full control of all
+    accounts and groups. Run this on a device with a tracker.
+
+    For example:
+
+        trimaran cluster approve crew ben/laptop
+
+    Args:
+        device: USER/DEVICE, or a peer id.
+    """
+    confirm(f"Give {device} the CA key, and with it full control of all accounts and groups?", yes=yes)
+    done = common.client.devices.approve_tracker(group, device)
+    common.output.result(done, f"{device} now gets the CA key, and starts a tracker.")
+
+
+@app.command
+def reject(group: GroupName, device: str, /, *, common: CommonOptions = DEFAULTS) -> None:
+    """Reject or withdraw an offer to run a tracker.
+
+    This also revokes an approval, if the tracker has not joined yet. Admins and the device's user can run it.
+
+    For example:
+
+        trimaran cluster reject crew ben/laptop
+
+    Args:
+        device: USER/DEVICE, or a peer id.
+    """
+    done = common.client.devices.reject_tracker(group, device)
+    common.output.result(done, f"Removed the offer of {device}.")
 
 
 @app.command

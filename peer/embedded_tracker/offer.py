@@ -1,4 +1,4 @@
-"""A device's request to run a tracker, and its join after an operator has approved the request.
+"""A device's offer to run a tracker, and its join after an operator has approved the offer.
 
 See docs/decisions/invites-and-devices.md. Only the device that asked can redeem the invite, because it must also
 present its login. A home without the saved secret never joins.
@@ -20,26 +20,26 @@ from trimaran.settings import HomeOptions
 
 def _secret_file(home: Path) -> Path:
     # The scanner knows this name and never shares the file. A web UI token could otherwise obtain the secret.
-    return home / "tracker-request"
+    return home / "tracker-offer"
 
 
-def has_request(home: Path) -> bool:
+def has_offer(home: Path) -> bool:
     return _secret_file(home).exists()
 
 
-def request_hash(home: Path) -> str:
-    """Return the hash of the home's request, and create the request if there is none. Blocks. Raises `OSError`."""
-    if not has_request(home):
+def offer_hash(home: Path) -> str:
+    """Return the hash of the home's offer, and create the offer if there is none. Blocks. Raises `OSError`."""
+    if not has_offer(home):
         write_durably(_secret_file(home), new_secret().encode(), mode=0o600)
     return hash_secret(_secret_file(home).read_text())
 
 
-def withdraw_request(home: Path) -> None:
+def withdraw_offer(home: Path) -> None:
     _secret_file(home).unlink(missing_ok=True)
 
 
-async def join_with_request(options: HomeOptions, trackers: TrackerClient) -> None:
-    """Redeem the approved request, and create the home's tracker. The caller starts it, and withdraws the request.
+async def join_with_offer(options: HomeOptions, trackers: TrackerClient) -> None:
+    """Redeem the approved offer, and create the home's tracker. The caller starts it, and withdraws the offer.
 
     Raises `TrackerError`, `NodeError`, `TrimaranError` and `OSError`, after which the call can be repeated.
     """

@@ -1,4 +1,4 @@
-"""A device's request to run a tracker, an operator's approval, and the removal of a lost device."""
+"""A device's offer to run a tracker, an operator's approval, and the removal of a lost device."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import pytest
 from test_state_permissions import World
 
 from state_machine import commands as c
-from state_machine import queries
+from state_machine import limits, queries
 from state_machine.errors import Error
 from state_machine.schema.invites import DeviceGrant, InvitedNode, Issuer, TrackerGrant
 from state_machine.state.rows import NO_PASSWORD, TrackerDevice
@@ -23,12 +23,11 @@ def approval(peer_id: str) -> c.CreateInvite:
 @pytest.fixture
 def world() -> World:
     world = World()
-    world.ok(c.PutReplica("g", world.peer["mem"], "mem", 9, REQUEST))
+    world.ok(c.PutTrackerOffer("g", world.peer["mem"], REQUEST, "mem"))
     return world
 
 
 def test_only_an_operator_makes_a_request_redeemable(world: World) -> None:
-    world.ok(c.AcceptReplica("g", world.peer["mem"], "own", 9))
     assert world.no(JOIN).error is Error.INVITE_INVALID
     by_owner = c.CreateInvite(TrackerGrant("pin", peer_id=world.peer["mem"]), REQUEST, 99, "own", 9)
     assert world.no(by_owner).error is Error.OPERATOR_NOT_LISTED
@@ -36,8 +35,7 @@ def test_only_an_operator_makes_a_request_redeemable(world: World) -> None:
     world.ok(approval(world.peer["mem"]))
     world.ok(JOIN)
     assert [view.node_ids for _, view in queries.own_peers(world.state, "mem", "")] == [["n2"]]
-    replica = world.state.replicas.get("g", world.peer["mem"])
-    assert replica is not None and not replica.tracker_request
+    assert not world.state.tracker_offers.get("g", world.peer["mem"])
 
 
 def test_a_device_is_known_to_have_the_ca_key_until_a_rotation_without_its_node(world: World) -> None:
@@ -67,7 +65,7 @@ def test_an_approved_device_cannot_use_the_node_id_of_another(world: World) -> N
     assert world.no(JOIN).error is Error.INVITE_INVALID
 
 
-@pytest.mark.parametrize("loss", ["removed", "lost", "disabled", "left"])
+@pytest.mark.parametrize("loss", ["removed", "lost", "disabled", "left", "rejected", "deleted"])
 @pytest.mark.parametrize("is_redeemed", [False, True])
 def test_an_approval_is_void_once_its_device_is_locked_out(
     world: World, loss: str, is_redeemed: bool
@@ -80,6 +78,8 @@ def test_an_approval_is_void_once_its_device_is_locked_out(
         "removed": c.RemovePeer(peer_id, "mem", 9, 99),
         "lost": c.RecoverUser("mem", RECOVERY, 99, 9, 99, peer_id),
         "disabled": c.DisableUser("mem"),
+        "rejected": c.RemoveTrackerOffer("g", peer_id, "own"),
+        "deleted": c.DeleteGroup(group="g", actor="own"),
         "left": c.LeaveGroup(group="g", actor="mem"),
     }
     world.ok(commands[loss])
@@ -89,9 +89,11 @@ def test_an_approval_is_void_once_its_device_is_locked_out(
     assert world.no(JOIN).error is Error.INVITE_INVALID
 
 
-def test_removing_the_replica_rejects_its_request(world: World) -> None:
-    world.ok(c.RemoveReplica("g", world.peer["mem"], "own", 9))
-    world.ok(c.PutReplica("g", world.peer["mem"], "mem", 9))
+@pytest.mark.parametrize("actor", ["own", "mem"])
+def test_an_admin_or_its_user_removes_an_offer(world: World, actor: str) -> None:
+    assert world.no(c.RemoveTrackerOffer("g", world.peer["mem"], "two")).error is Error.ADMIN_REQUIRED
+    world.no(c.PutTrackerOffer("g", world.peer["mem"], RECOVERY, "two"))
+    world.ok(c.RemoveTrackerOffer("g", world.peer["mem"], actor))
     assert world.no(approval(world.peer["mem"])).error is Error.INVITE_INVALID
 
 
@@ -122,3 +124,14 @@ def test_a_removed_device_is_described_whatever_the_order_of_its_nodes() -> None
             state.tracker_devices.put(node_id, row)
         views.append(queries.removed_tracker_devices(state, "mem"))
     assert views[0] == views[1] != []
+
+
+@pytest.mark.parametrize(
+    ("limit", "value"), [("TRACKER_OFFERS_PER_GROUP_MAX", 1), ("TRACKER_OFFERS_PER_USER_MAX", 0)]
+)
+def test_offers_are_limited(world: World, monkeypatch: pytest.MonkeyPatch, limit: str, value: int) -> None:
+    monkeypatch.setattr(limits, limit, value)
+    assert (
+        world.no(c.PutTrackerOffer("g", world.peer["two"], RECOVERY, "two")).error
+        is Error.TOO_MANY_TRACKER_OFFERS
+    )

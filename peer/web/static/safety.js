@@ -1,0 +1,122 @@
+// The two questions about a group's safety: whether its files survive the loss of a device, and whether sync
+// continues while one is off. A quiet line has the answers, and a dialog has the reasons and the next steps.
+
+import { html, useState } from "/preact.js";
+import { callAction } from "/api.js";
+import { Dialog, ErrorNote, Icon, highlightCommands, showPrompt } from "/components.js";
+import { isTabRecent } from "/devices.js";
+import { useActionWithOutcome } from "/lists.js";
+import { useQuery } from "/queries.js";
+import { approveReplica, nameOf } from "/replicas.js";
+import { canWrite, isAdmin } from "/roles.js";
+
+const POLL_MS = 4_000; // No event reports that a tracker has joined, or that a replica has caught up.
+
+const DURABILITY = {
+  yes: "Files are safe if a device is lost.",
+  soon: "The latest changes are being copied.",
+  probably: "Files are probably safe if a device is lost.",
+  no: "Some files have no second copy.",
+};
+const AVAILABILITY = { yes: "Sync continues if a device is off.", no: "Sync may pause if a device is off." };
+const ANSWERS = {
+  yes: { text: "Yes", icon: "done", tone: "good" },
+  soon: { text: "Soon", icon: "sync", tone: "moving" },
+  probably: { text: "Probably", icon: "done", tone: "" },
+  no: { text: "No", icon: "warning", tone: "waiting" },
+};
+
+const offerDevice = async (group) =>
+  (await isTabRecent()) &&
+  showPrompt({
+    title: `Help to keep ${group} online?`,
+    text: `This device then runs a tracker, which records members and versions, and stores no files. It must be in the same
+      network as the other trackers. Someone whose device already has a tracker must approve this.`,
+    yes: "Offer this device",
+    work: () => callAction("devices.offer_tracker", { group }),
+  });
+
+async function answerOffer(group, offer) {
+  if (!(await isTabRecent())) {
+    return;
+  }
+  const answer = await showPrompt({
+    title: `Let ${nameOf(offer)} keep ${group.name} online?`,
+    text: html`<strong>${offer.user} then has full control of all accounts and groups, as you do.</strong>
+      ${" "}Ask ${offer.user} whether the offer is theirs. With only two such devices, sync needs both, so add the third soon.`,
+    yes: "Approve and give full control",
+    other: isAdmin(group) && "Reject",
+    danger: true,
+  });
+  if (answer) {
+    const action = answer === true ? "devices.approve_tracker" : "devices.reject_tracker";
+    await callAction(action, { group: group.name, device: offer.peer_id });
+  }
+}
+
+/** It is hidden from readers and access keys, who cannot act on it, and while there is nothing to lose or to approve. */
+export function Safety({ group, files }) {
+  const { name, changes } = group;
+  const isShown = canWrite(group) && files.length + group.approvals.length > 0;
+  const atRisk = files.filter((file) => file.copies?.at_risk).length;
+  const { data: report, error } = useQuery(
+    isShown && "replicas.redundancy",
+    { group: name },
+    [changes, atRisk],
+    POLL_MS,
+  );
+  const device = useQuery(isShown && "ui.device", {}, [changes, report?.tracker_offers], 0).data;
+  const [run, outcome] = useActionWithOutcome();
+  const [isOpen, setOpen] = useState(false);
+  if (!isShown) {
+    return null;
+  }
+  const needsTracker = Boolean(device && report?.needs_tracker);
+  const offers = needsTracker ? report.tracker_offers : [];
+  const ownOffer = offers.find((offer) => offer.peer_id === device.peer_id);
+  const approveButton = (pending, approve) => html`<button class="small" key=${pending.peer_id}
+    onClick=${() => run(approve)}>Approve ${nameOf(pending)}</button>`;
+  const offer = () => {
+    setOpen(false);
+    run(() => offerDevice(name));
+  };
+  const sentences = [
+    error && `The safety of ${name} cannot be checked right now.`,
+    report && DURABILITY[report.durability.answer],
+    report && AVAILABILITY[report.availability.answer],
+    ownOffer && !ownOffer.is_approved && "This device's offer awaits approval.",
+  ];
+  return html`<div class="safety" role="group" aria-label="Safety">
+      <span class="words">${sentences.filter(Boolean).join(" ")}</span>
+      ${offers
+        .filter((pending) => device.is_operator && !pending.is_approved)
+        .map((pending) => approveButton(pending, () => answerOffer(group, pending)))}
+      ${report?.replicas
+        .filter((replica) => isAdmin(group) && !replica.accepted)
+        .map((replica) => approveButton(replica, () => approveReplica(name, replica)))}
+      ${(report || error) && html`<button class="small" onClick=${() => setOpen(true)}>Safety</button>`}</div>${outcome}
+    ${
+      isOpen &&
+      html`<${Dialog} title=${`Safety of ${name}`} onClose=${() => setOpen(false)}>
+      ${error && html`<${ErrorNote} error=${error}/>`}
+      ${report && html`<${Answers} report=${report} onOffer=${needsTracker && !device.is_operator && !ownOffer && offer}/>`}<//>`
+    }`;
+}
+
+function Answers({ report: { durability, availability, replication, needs_tracker }, onOffer }) {
+  return html`<ul class="checklist">
+    <${Answer} ...${durability}>${durability.next_step.replace(/: trimaran .*/s, ".")}<//>
+    <${Answer} ...${availability}>${
+      needs_tracker
+        ? "On each device that should help, open this dialog and choose “Use this device”. No files are stored twice."
+        : highlightCommands(availability.next_step)
+    }${onOffer && html`<div><button class="small" onClick=${onOffer}>Use this device</button></div>`}<//>
+    ${replication && html`<${Answer} ...${replication}>${highlightCommands(replication.next_step)}<//>`}</ul>`;
+}
+
+function Answer({ question, answer, reason, children }) {
+  const { text, icon, tone } = ANSWERS[answer];
+  return html`<li><span class="state ${tone}"><${Icon} name=${icon}/></span>
+    <div><strong>${question}</strong><p>${reason ? `${text}: ${reason}.` : `${text}.`}</p>
+      <div class="quiet">${children}</div></div></li>`;
+}
