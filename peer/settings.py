@@ -13,6 +13,7 @@ from msgspec import field
 from cluster.api.network.addresses import host_and_port
 from trimaran.errors import usage_error
 from trimaran.hints import command_line
+from trimaran.home import primary_home
 from trimaran.reports import Limits
 from trimaran.settings import HomeOptions
 from trimaran.structs import FrozenStruct
@@ -58,6 +59,8 @@ class Timings(FrozenStruct):
     shutdown_report_seconds: float = 2.0  # How long a stopping daemon waits to report faulty peers.
     tracker_check_seconds: float = 1.0  # Between checks of expiring tokens and of the trackers' health.
     tracker_probe_seconds: float = 3.0  # A command then works offline. It must outlast an election.
+    notice_seconds: float = 5.0  # Between the checks for anything that needs a desktop notification.
+    stuck_seconds: float = 600.0  # A folder that cannot sync for this long causes a notification.
     watchdog_seconds: float = 5.0  # Between the samples that find stalled tasks.
     disk_probe_seconds: float = 3.0  # A status report then says that a folder's disk does not respond.
     exit_seconds: float = (
@@ -140,3 +143,9 @@ def peer_addresses(text: str) -> tuple[str, ...]:
                 f"Other peers cannot use the address {url}.", "Write it like https://host:7300."
             ) from None
     return urls
+
+
+def notifications_enabled(options: HomeOptions) -> bool:
+    """Read the setting `notifications`, which the primary home has for all its clusters. Blocks. Raises `UsageError`."""
+    primary = HomeOptions(home=str(primary_home(options.home_folder)), overrides=options.overrides)
+    return bool(primary.entries()["notifications"].parse())

@@ -28,6 +28,8 @@ settings.load_profile("no-deadline")
 os.environ["SSL_CERT_FILE"] = os.devnull
 # Multicast would leave this machine. The tests in network namespaces turn it on.
 os.environ["TRIMARAN_LAN_DISCOVERY"] = "false"
+# The daemons of tests must not notify the developer's desktop.
+os.environ.pop("DBUS_SESSION_BUS_ADDRESS", None)
 
 # Trackers and daemons raise the garbage collector's threshold too. The default of 700 doubles the time of some tests.
 gc.set_threshold(20_000)

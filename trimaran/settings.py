@@ -66,6 +66,7 @@ SETTINGS: Final = {
         "auto",
         "Space for old versions, like 20G; 0 is unlimited. auto is a tenth of the free space, up to 10G.",
     ),
+    "notifications": Setting(parse_boolean, "true", "Show a desktop notification when you are needed."),
     "compress": Setting(parse_compression, "auto", "Compress pieces: auto, always or never."),
     "link_listen": Setting(parse_address, "", "HOST:PORT on which public links are served."),
     "link_url": Setting(parse_url_setting, "", "The base URL of public links, if not this device's address."),

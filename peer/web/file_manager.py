@@ -45,6 +45,11 @@ def reveal(folder: Path, path: str) -> Shown:
     return Shown(str(folder / path), any(map(_succeeds, _commands(folder, folder / path))))
 
 
+def open_url(url: str) -> None:
+    """Open an address of the web UI in the user's browser. Blocks."""
+    _succeeds(["/usr/bin/open" if sys.platform == "darwin" else "xdg-open", url])
+
+
 def not_on_device_error() -> NotFoundError:
     return NotFoundError("This file is not on this device, or is a symbolic link.", code="not-here")
 

@@ -108,7 +108,7 @@ async def pending_approvals(host: Host, group: str, role: str | None) -> list[st
     offers = [offer for offer in listed.tracker_offers if is_operator and not offer.is_approved]
     if offers:
         # A member must not be able to prompt an operator for the CA's key when no tracker is needed.
-        async with host.trackers() as client:
-            if len((await client.status()).nodes) < TRACKERS_WANTED:
+        async with host.account() as account:
+            if len((await account.trackers.status()).nodes) < TRACKERS_WANTED:
                 sentences += [f"{device_label(offer)} offers to keep {group} online." for offer in offers]
     return sentences

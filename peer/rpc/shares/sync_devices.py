@@ -14,7 +14,7 @@ from trimaran.errors import TrimaranError
 from trimaran.reports import Device, SyncFolder, SyncState
 
 SHARES_MAX: Final = 10  # Each share that is examined costs two requests.
-_NO_SOURCE_CODES: Final = ("no-peers", "missing-pieces", "unreachable", "stalled")
+NO_SOURCE_CODES: Final = ("no-peers", "missing-pieces", "unreachable", "stalled")
 
 
 async def add_devices(host: Host, peer_id: str, report: SyncFolder) -> None:
@@ -22,7 +22,7 @@ async def add_devices(host: Host, peer_id: str, report: SyncFolder) -> None:
 
     A folder that only receives causes no request unless it is stalled, because fleets poll their status.
     """
-    stalled = [share.name for share in report.skipped if share.code in _NO_SOURCE_CODES]
+    stalled = [share.name for share in report.skipped if share.code in NO_SOURCE_CODES]
     with suppress(TrimaranError, TimeoutError):
         async with asyncio.timeout(SILENCE_SECONDS_MAX):
             for name in (stalled + await _possible_only_copies(host, report))[:SHARES_MAX]:

@@ -139,16 +139,14 @@ export function Trackers({ trackers }) {
     }`;
 }
 
-function Autostart() {
+function DesktopSettings() {
   const [busy, error, run, clearError] = useAction();
   const device = useQuery("ui.device", {}, busy, 0).data;
-  const change = ({ target }) => run(() => callAction("ui.autostart", { enabled: target.checked }));
-  return html`<section class="card"><h2>Startup</h2>
-    ${
-      device &&
-      html`<label class="row"><input type="checkbox" key=${Boolean(error)}
-      defaultChecked=${device.starts_at_login} onChange=${change}/>Start Trimaran when I log in</label>`
-    }
+  const checkbox = (action, isOn, text) => html`<label class="row"><input type="checkbox" key=${Boolean(error)}
+    defaultChecked=${isOn} onChange=${({ target }) => run(() => callAction(action, { enabled: target.checked }))}/>${text}</label>`;
+  return html`<section class="card"><h2>Desktop</h2>
+    ${device && checkbox("ui.autostart", device.starts_at_login, "Start Trimaran when I log in")}
+    ${device && checkbox("ui.notifications", device.notifies, "Notify me of conflicts, questions and requests")}
     ${error && html`<${ErrorNote} error=${error} onClose=${clearError}/>`}</section>`;
 }
 
@@ -180,7 +178,7 @@ export function Settings({ limits, me, reachability }) {
         isSaved && html`<span class="state good" role="status">Saved</span>`
       }</div>
       ${error && html`<${ErrorNote} error=${error} onClose=${clearError}/>`}</form>
-    <${Autostart}/><${Devices} me=${me}/>
+    <${DesktopSettings}/><${Devices} me=${me}/>
     ${reachability && html`<section class="card"><h2>Connections</h2><p>${reachability}</p></section>`}
     <section class="card"><h2>Account</h2>
       <p>You are logged in as <strong>${me}</strong>. To set a password, run in a terminal: <code>trimaran passwd</code></p></section>

@@ -1,0 +1,178 @@
+"""Desktop notifications for what needs the user: conflicts, questions, requests, and sync that is stuck.
+
+Notices are derived from the same reports that `status` shows, so no other part of the daemon knows about them, or can
+be delayed by the desktop. Each notice is shown once while it lasts, and once more after a restart.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import html
+import importlib
+import os
+import sys
+import time
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, NamedTuple
+from urllib.parse import quote
+
+from peer.paths import base_name, conflict_original_path
+from peer.rpc.admin import groups, tracker_offers
+from peer.rpc.host import Host
+from peer.rpc.shares.sync_devices import NO_SOURCE_CODES
+from peer.settings import Timings, notifications_enabled
+from peer.supervision.supervisor import Supervisor
+from peer.web.file_manager import open_url
+from trimaran.errors import TrimaranError
+from trimaran.formatting import printable
+from trimaran.reports import SyncFolder, SyncState
+
+if TYPE_CHECKING:
+    from desktop_notifier import DesktopNotifier
+
+LINES_MAX: Final = 3
+REQUEST_SECONDS_MAX: Final = 5.0  # For the trackers, and for the desktop.
+# Measured in `Timings.notice_seconds`: the pause between notifications, the interval at which requests are polled, and
+# how long a notice must be gone before it counts as new again.
+QUIET_ROUNDS: Final = 12
+
+
+class Notice(NamedTuple):
+    key: tuple[str, ...]  # Identifies the notice, although its text may change.
+    text: str
+    route: str = "sync"  # The page of the web UI on which the user can act.
+    is_stall: bool = False  # It is shown only once it has lasted `Timings.stuck_seconds`.
+
+
+def has_desktop() -> bool:
+    return sys.platform == "darwin" or bool(os.environ.get("DBUS_SESSION_BUS_ADDRESS"))
+
+
+def folder_notices(folder: SyncFolder) -> Iterator[Notice]:
+    name = folder.name or folder.group
+    for question in folder.questions:
+        yield Notice((folder.folder, question.kind), f"{name}: {question.message}")
+    for conflict in folder.conflicts:
+        if conflict.code == "conflict" and folder.mode != "mirror":
+            original = conflict_original_path(base_name(conflict.path))
+            yield Notice(
+                (conflict.path,), f"{name}: {original} was changed on two devices. Both versions are kept."
+            )
+    # A laptop that is offline without changes, or a file that is still being written, needs nobody.
+    is_stuck = (
+        folder.sync_state in (SyncState.STALLED, SyncState.BLOCKED, SyncState.PARTIAL)
+        or (folder.sync_state is SyncState.OFFLINE and folder.unpublished and folder.mode != "receive-only")
+        or (
+            folder.sync_state is SyncState.WAITING
+            and any(share.code in NO_SOURCE_CODES for share in folder.skipped)
+        )
+    )
+    if is_stuck:
+        reasons = [share.reason for share in folder.skipped if not share.is_intentional]
+        reason = folder.reason or next(iter(reasons), "some files cannot be synced")
+        yield Notice((folder.folder,), f"{name} is not in sync: {reason}", is_stall=True)
+
+
+class Notifications:
+    """Collects the notices of one daemon, and shows the new ones together. Use it only on the event loop."""
+
+    def __init__(self, host: Host, tasks: Supervisor) -> None:
+        self._host = host
+        self._tasks = tasks
+        self._notifier: DesktopNotifier | None = None
+        # All times are monotonic, so that a laptop's sleep does not count as being stuck.
+        self._first_seen: dict[tuple[str, ...], float] = {}
+        self._shown: dict[tuple[str, ...], float] = {}  # When each notice that was shown was last seen.
+        self._quiet_until = 0.0
+        self._failures = 0
+        self._requests: list[Notice] = []
+        self._requests_due_at = 0.0
+        self._asked_groups: set[str] = set()  # The groups that the user has asked to join.
+
+    def requests_changed(self) -> None:
+        self._requests_due_at = 0.0
+
+    async def run(self) -> None:
+        """Check for notices until cancelled."""
+        timings = self._host.settings.timings
+        while True:
+            await asyncio.sleep(timings.notice_seconds)
+            with suppress(TrimaranError):  # The user has logged out, or the settings file is invalid.
+                if self._host.running_engine and await asyncio.to_thread(
+                    notifications_enabled, self._host.options
+                ):
+                    await self._check(timings)
+
+    async def _check(self, timings: Timings) -> None:
+        quiet_seconds = QUIET_ROUNDS * timings.notice_seconds
+        if time.monotonic() >= self._requests_due_at:
+            self._requests_due_at = time.monotonic() + quiet_seconds
+            with suppress(TrimaranError, TimeoutError):
+                self._requests = await asyncio.wait_for(self._read_requests(), REQUEST_SECONDS_MAX)
+        folders = await (await self._host.current_session()).synced_folders()
+        notices = [*self._requests, *(notice for folder in folders for notice in folder_notices(folder))]
+
+        now = time.monotonic()
+        self._first_seen = {notice.key: self._first_seen.get(notice.key, now) for notice in notices}
+        self._shown |= dict.fromkeys(self._shown.keys() & self._first_seen.keys(), now)
+        self._shown = {key: seen_at for key, seen_at in self._shown.items() if now - seen_at < quiet_seconds}
+        new = [
+            notice
+            for notice in notices
+            if notice.key not in self._shown
+            and (not notice.is_stall or now - self._first_seen[notice.key] >= timings.stuck_seconds)
+        ]
+        # Waiting one round lets the rest of a burst arrive.
+        if now < self._quiet_until or all(self._first_seen[notice.key] == now for notice in new):
+            return
+        if await self._show(new):
+            self._shown |= {notice.key: now for notice in new}
+            self._failures = 0
+        else:  # The desktop may still be starting. An SSH session has a bus, but never a notification service.
+            self._failures += 1
+        self._quiet_until = now + quiet_seconds * 2**self._failures
+
+    async def _read_requests(self) -> list[Notice]:
+        found = [
+            (request.group, f"{request.user} asks to join {request.group}.")
+            for request in await groups.pending_join_requests(self._host)
+        ]
+        for group in await groups.list_groups(self._host, own=True):
+            if not group.role:
+                self._asked_groups.add(group.name)
+            elif group.name in self._asked_groups:
+                found.append((group.name, f"Your request to join {group.name} was accepted."))
+            approvals = await tracker_offers.pending_approvals(self._host, group.name, group.role)
+            found += [(group.name, text) for text in approvals]
+        return [Notice((text,), text, f"group/{quote(group, safe='')}/people") for group, text in found]
+
+    async def _show(self, notices: list[Notice]) -> bool:
+        """Send one notification, and return whether the desktop has taken it."""
+        if self._notifier is None:
+            # Most daemons never notify, so they do not load the library.
+            library = await asyncio.to_thread(importlib.import_module, "desktop_notifier")
+            icon = library.Icon(path=Path(__file__).parents[1] / "web/static/icon.svg")
+            self._notifier = library.DesktopNotifier(app_name="Trimaran", app_icon=icon)
+        lines = [printable(notice.text) for notice in notices[:LINES_MAX]]
+        if len(notices) > LINES_MAX:
+            lines.append(f"And {len(notices) - LINES_MAX} more.")
+        message = "\n".join(lines)
+        if sys.platform != "darwin":
+            # Other users choose the names, and the body may contain markup (Desktop Notifications Specification, 4).
+            message = html.escape(message, quote=False)
+        dispatched = asyncio.Event()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(REQUEST_SECONDS_MAX):
+                await self._notifier.send(
+                    "Trimaran needs your attention",
+                    message,
+                    on_dispatched=dispatched.set,
+                    on_clicked=lambda: self._tasks.start(self._open(notices[0].route)),
+                )
+        return dispatched.is_set()
+
+    async def _open(self, route: str) -> None:
+        with suppress(TrimaranError):
+            await asyncio.to_thread(open_url, f"{await self._host.open_web_ui()}/{route}")
