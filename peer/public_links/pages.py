@@ -39,7 +39,7 @@ HEADERS: Final = {
 
 def file_page(link: PublicLink) -> str:
     button = f'<a class="get" href="{escape(link_path(link))}?download=1">Download</a>'
-    return _page(link.name, _summary(link) + button)
+    return _page(link.public_name, _summary(link) + button)
 
 
 def folder_page(link: PublicLink, folder: Sequence[str], entries: Sequence[tuple[str, int, bool]]) -> str:
@@ -54,7 +54,7 @@ def folder_page(link: PublicLink, folder: Sequence[str], entries: Sequence[tuple
         rows.append(f"<tr><td>{anchor}</td><td>{format_size(size_bytes)}</td></tr>")
     omitted = len(entries) - ENTRIES_MAX
     footer = f"<p>And {omitted} more.</p>" if omitted > 0 else ""
-    title = "/".join([link.name, *folder])
+    title = "/".join([link.public_name, *folder])
     return _page(title, f"{_summary(link)}<table>{''.join(rows)}</table>{footer}")
 
 

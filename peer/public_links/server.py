@@ -169,16 +169,18 @@ class PublicLinkServer:
         except ValueError:  # The path has too few segments, or is not UTF-8.
             return _not_found()
         link = self._links.find(secret) if kind == "s" else None
-        if link is None or link.name != name:
+        if link is None or link.public_name != name:
             return _not_found()
         assert self._http is not None
         # A valid secret authenticates the connection for the purpose of the connection limits.
         connection = connection_of(request)
         self._http.mark_authenticated(connection, connection.network)
-        manifest = await self._run_for(link, lambda: self._store.manifest(link.manifest_id))
+        manifest = await self._run_for(link, self._links.manifest_loader(link))
         group = self._links.group_if_servable(link)  # The link's group, or None while the link is suspended.
-        if group is None or manifest is None:
+        if group is None:
             return _unavailable()
+        if manifest is None:
+            return _not_found()
         # In the manifest of a single file, that file has the empty path.
         if (entry := manifest.find("/".join(parts))) is not None:
             # The page's download button adds a query, and so gets the file itself.
@@ -208,7 +210,7 @@ class PublicLinkServer:
         headers = {
             "Accept-Ranges": "bytes",
             "Cache-Control": "private, no-transform",
-            "Content-Disposition": _disposition(base_name(entry.path) or link.name),
+            "Content-Disposition": _disposition(base_name(entry.path) or link.public_name),
             "Content-Security-Policy": "default-src 'none'; sandbox",
             "Content-Type": "application/octet-stream",
             "ETag": etag,

@@ -47,7 +47,7 @@ async def write_torrent(
             hint="Choose another file name.",
         )
     group = links.group_if_servable(link)
-    manifest = await asyncio.to_thread(store.manifest, link.manifest_id)
+    manifest = await asyncio.to_thread(links.manifest_loader(link))
     if group is None or manifest is None:
         raise _source_changed_error(link)
     info = _info_dictionary(
@@ -94,12 +94,12 @@ async def _hash_pieces(
 def _info_dictionary(link: PublicLink, manifest: Manifest, hashes: list[bytes]) -> dict[bytes, Any]:
     if not manifest.size_bytes:
         raise UsageError(
-            f"{link.name} is empty, and a torrent needs content. No link was created.",
+            f"{link.public_name} is empty, and a torrent needs content. No link was created.",
             code="empty-torrent",
             hint="Omit --torrent.",
         )
     info = {
-        b"name": link.name.encode(),
+        b"name": link.public_name.encode(),
         b"piece length": manifest.piece_bytes,
         b"pieces": b"".join(hashes),
         b"private": 1,
@@ -137,7 +137,7 @@ def _progress(link: PublicLink, done_bytes: int, seconds: float) -> Progress:
 
 def _source_changed_error(link: PublicLink) -> TrimaranError:
     return IntegrityError(
-        f"{link.name} has changed on disk since it was shared. No link was created.",
+        f"{link.public_name} has changed on disk since it was shared. No link was created.",
         code="source-changed",
         hint=f"Verify it: {command_line('verify', f'{link.group}/{link.name}')}",
     )

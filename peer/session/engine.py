@@ -191,7 +191,7 @@ class Engine:
             limits_by_network=settings.is_send_link,
         )
         self.server.http.intercept = self.dialer.rendezvous.take_reversal
-        self.public_links = PublicLinks(agent, database, offers, settings.public_links)
+        self.public_links = PublicLinks(agent, self.store, offers, settings.public_links)
         self.public_link_server = PublicLinkServer(
             self.public_links,
             store,

@@ -243,7 +243,8 @@ class LocalSession(AccountSession):
     async def public_links(self) -> list[PublicLinkInfo]:
         if self.engine is None:
             return await asyncio.to_thread(saved_public_links, self.database)
-        return [self.engine.public_links.report(link) for link in self.engine.public_links]
+        links = self.engine.public_links
+        return [await links.report(link) for link in list(links)]
 
     async def serve(self) -> None:
         """Seed all shares, resume downloads and sync groups, now and after each later login."""

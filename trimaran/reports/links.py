@@ -11,7 +11,7 @@ from .common import Kind
 
 
 class PublicLinkInfo(FrozenStruct):
-    """A public link: a URL at which anyone can download one share of a group."""
+    """A public link: a URL at which anyone can download one share of a group, or one file in it."""
 
     link_id: str = field(name="id")
     url: str
@@ -28,6 +28,12 @@ class PublicLinkInfo(FrozenStruct):
     reason: str = ""  # Why the link does not work now. Empty if it works.
     torrent: str | None = None  # The path of the .torrent file, if one was written.
     info_hash: str | None = None  # The torrent's info hash, in hex.
+    path: str = ""  # The linked file, relative to the share. Empty for the whole share.
+
+    @property
+    def shared(self) -> str:
+        """What the link leads to, as GROUP/NAME or GROUP/NAME/PATH."""
+        return f"{self.group}/{self.name}/{self.path}".removesuffix("/")
 
 
 class SendResult(FrozenStruct):

@@ -173,21 +173,23 @@ export function AccessKeys({ group: { name: group, changes } }) {
     ${isCreating && html`<${NewKeyDialog} group=${group} onClose=${() => setCreating(false)}/>`}<//>`;
 }
 
-export function createPublicLink(file) {
+export function createPublicLink(file, entry) {
+  const shared = entry ? `${shareRef(file)}/${entry.path}` : shareRef(file);
+  const name = shared.split("/").pop();
   const create = ({ seconds }) =>
-    callAction("ui.public_link", { shared: shareRef(file), valid_seconds: Number(seconds) }).catch(
+    callAction("ui.public_link", { shared, valid_seconds: Number(seconds) }).catch(
       withHints({
         "not-shared-here": "Download the complete current version first.",
         "public-links-off": "The owner can enable them under People.",
       }),
     );
   const renderResult = (created) => html`<${CopyField} text=${created.url} label="Link"/>
-    <p>Anyone with this link can download <bdi>${created.name}</bdi> until ${formatTime(created.expires_at)}. You can revoke it under People.</p>
+    <p>Anyone with this link can download <bdi>${name}</bdi> until ${formatTime(created.expires_at)}. You can revoke it under People.</p>
     <${Warning} text=${!created.encrypted && "The connection is not encrypted: others on the network can read the link and the file."}/>`;
   return showDialog((close) => {
-    return html`<${SecretDialog} title=${`Public link to ${file.name}`} yes="Create link" create=${create} renderResult=${renderResult}
+    return html`<${SecretDialog} title=${`Public link to ${name}`} yes="Create link" create=${create} renderResult=${renderResult}
       onClose=${close}>
-    <p>Anyone with the link can download the current version of this ${file.kind === "folder" ? "folder" : "file"}
+    <p>Anyone with the link can download the current version of this ${(entry ?? file).kind}
       ${" "}without an account. The link reveals this device's address.</p>
     <p class="quiet">This device serves the link, so it must be online and reachable.
       ${" "}Often it is reachable only from your own network.</p>
@@ -221,9 +223,9 @@ export function PublicLinks({ group: { name: group, role, owner, changes, public
         ?.filter((link) => link.group === group)
         .map((link) => ({
           key: link.id,
-          label: `public link to ${link.name}`,
+          label: `public link to ${link.path || link.name}`,
           cells: [
-            link.name,
+            link.path ? `${link.name}/${link.path}` : link.name,
             link.reason ? warningText(link.reason) : formatTime(link.expires_at),
             formatSize(link.fetched_bytes),
           ],

@@ -253,7 +253,7 @@ function menuOf({ item, local: { row }, status, group, onOpen, onGet }) {
   const isManaged = isShare && group && file?.may_manage;
   const isStopped = ["paused", "failed"].includes(row?.state);
   const isOnDisk = isShare ? status.isHere || row?.state === "complete" : item.mark;
-  const mayLink = isShare && file && group?.public_links && canWrite(group);
+  const mayLink = (isShare || entry.kind === "file") && file && group?.public_links && canWrite(group);
   const confirmAndRemove = async () => {
     if (!(await confirmRemoval(group, [file]))) {
       return;
@@ -286,7 +286,7 @@ function menuOf({ item, local: { row }, status, group, onOpen, onGet }) {
     onOpen && isShare && { text: "Versions and copies", onClick: () => onOpen(item) },
     mayLink &&
       status.isHere &&
-      row?.state !== "changed" && { text: "Create a public link", onClick: () => createPublicLink(file) },
+      (isShare ? row?.state : item.mark) !== "changed" && { text: "Create a public link", onClick: () => createPublicLink(file, entry) },
     mayEdit && { text: "Rename", onClick: () => renameEntry(entry) },
     mayEdit && { text: "Delete", danger: true, onClick: () => deleteEntry(entry) },
     isManaged && { text: "Rename", onClick: () => rename(file) },

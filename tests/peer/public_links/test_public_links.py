@@ -18,15 +18,16 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
+from yarl import URL
 
 from cluster.api.durable_files import write_durably
 from cluster.api.tasks import cancel_and_wait
 from peer.manifest import Manifest
 from peer.public_links.links import PublicLink, PublicLinks
 from peer.settings import PublicLinkAddress
-from testkit.files import corrupt
+from testkit.files import corrupt, write
 from testkit.network.ports import free_ports
-from testkit.peers.devices import Device, Devices
+from testkit.peers.devices import Device, Devices, fails
 from testkit.peers.raw_member import raw_member
 from testkit.waiting import eventually, until
 from trimaran.errors import Exit, TrimaranError
@@ -393,3 +394,58 @@ async def test_a_renewed_certificate_is_used_only_once_its_key_matches(
     assert await served_certificate() == old
     write_durably(key, new_key)
     await eventually(served_certificate, lambda served: served == new)
+
+
+async def test_a_link_to_one_file_reveals_nothing_else_of_its_folder(
+    ana: Device, http: aiohttp.ClientSession, tmp_path: Path
+) -> None:
+    content = os.urandom(700_001)
+    await ana.share(
+        write(tmp_path / "Merger", {"Drafts/offer.pdf": content, "Drafts/Salaries": "9", "Plan": "x"})
+    )
+    await fails("no-such-path", ana.links.create("boats/Merger/Drafts"))
+    await fails("usage", ana.links.create("boats/Merger/"))
+    link = await ana.links.create("boats/Merger/Drafts/offer.pdf", torrent=tmp_path / "torrent")
+    assert (link.kind, link.size_bytes, link.reason) == ("file", len(content), "")
+    revealed = link.url + (tmp_path / "torrent").read_text("latin-1")
+    async with http.get(link.url) as response:
+        assert await response.read() == content
+        revealed += str(response.headers)
+    async with http.get(link.url, headers=BROWSER) as response:
+        revealed += await response.text()
+    assert not [name for name in ("boats", "Merger", "Drafts", "Salaries") if name in revealed]
+    base = link.url.removesuffix("offer.pdf")
+    for path in (
+        "",
+        "Merger/",
+        "Merger/Plan",
+        "Salaries",
+        "offer.pdf/Plan",
+        "offer.pdf/../Salaries",
+        "offer.pdf//",
+    ):
+        async with http.get(URL(base + path, encoded=True)) as response:
+            assert response.status == 404, path
+
+
+@pytest.mark.parametrize("end", ["deleted", "withdrawn", "unshared"])
+async def test_a_link_to_one_file_lasts_as_long_as_its_content(
+    ana: Device, http: aiohttp.ClientSession, tmp_path: Path, end: str
+) -> None:
+    site = write(tmp_path / "site", offer="first", notes="1")
+    await ana.share(site)
+    link = await ana.links.create("boats/site/offer")
+    await ana.share(write(site, notes="22"), replace=True)
+    await ana.rm("boats/site@1")  # To a device, this looks like pruning.
+    await ana.share(write(site, offer="confidential"), replace=True)
+    async with http.get(link.url) as response:
+        assert await response.text() == "first"
+    if end == "deleted":
+        (site / "offer").unlink()
+        await ana.share(site, replace=True)
+    elif end == "withdrawn":
+        await ana.rm("boats/site@2")
+    else:
+        await ana.unshare("boats/site", force=True)
+    await eventually(lambda: status(http, link.url), lambda found: found == 404)
+    assert all(listed.reason for listed in await ana.links.list())
