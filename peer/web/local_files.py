@@ -48,11 +48,16 @@ class LocalFiles:
         await check_share_path(Path(live.copy.path))
         await conflicts.resolve_conflict(self._host, live, path, keep)
 
-    async def move_file(self, group: str, name: str, new_name: str | None, path: str = "") -> None:
-        """Rename a file or, if `new_name` is None, move it to the trash."""
+    async def move_path(self, group: str, name: str, path: str, new_path: str) -> None:
+        live = await spooling.publishing_copy(self._host, group, name)
+        for inner in (path, new_path):
+            await check_directory(Path(live.copy.path, inner).parent)
+        await spooling.move_path(self._host, live, path, new_path)
+
+    async def delete_file(self, group: str, name: str, path: str) -> None:
         live = await spooling.publishing_copy(self._host, group, name)
         await check_directory(Path(live.copy.path, path).parent)
-        await spooling.move_file(self._host, live, path, new_name)
+        await spooling.delete_file(self._host, live, path)
 
     async def create_folder(self, group: str, name: str) -> str:
         """Create the directory for a new share in the group's default folder, and return its path."""

@@ -20,7 +20,7 @@ import msgspec
 from cluster.api import types as t
 from peer.errors import require_valid_name, translate_system_error
 from peer.home.records import ShareRequest, WorkingCopy
-from peer.paths import check_name
+from peer.paths import check_name, covering_path, parent_of
 from peer.rpc.folders import default_parent
 from peer.rpc.host import Host, Seconds, handles
 from peer.rpc.shares import conflicts, files, replica_wait
@@ -39,6 +39,7 @@ from trimaran.errors import (
     NoSpaceError,
     NotFoundError,
     UnavailableError,
+    usage_error,
 )
 from trimaran.hints import command_line
 from trimaran.spool import Spool
@@ -138,34 +139,68 @@ async def _check_new_path(host: Host, copy: WorkingCopy, path: str) -> None:
     await asyncio.to_thread(reject_homes, host.home.folder, Path(copy.path, path))
 
 
-async def move_file(host: Host, live: LiveCopy, path: str, new_name: str | None) -> None:
-    """Rename a synced file within its directory, or move it to the trash. Raises `TrimaranError` and `OSError`."""
+async def delete_file(host: Host, live: LiveCopy, path: str) -> None:
+    """Move a synced file to the trash. Raises `TrimaranError` and `OSError`."""
     copy, index = live.copy, (await host.engine()).store.index
     source = f"{copy.top}/{path}"
 
-    def move(trash: Trash) -> None:
+    def delete(trash: Trash) -> None:
         row = index.rows_around(copy, [source]).get(source)
         if row is None or not row.is_file:
-            raise NotFoundError(f"{path} is not a synced file. Nothing was changed.", code="no-such-path")
+            raise _not_synced_error(path)
         with Tree(copy.folder) as tree:
-            if new_name is None:
-                trash.put(copy, tree, source, row)
-                return
-            require_valid_name(new_name, check_name)
-            new_path = str(Path(path).with_name(new_name))
-            _reject_unsafe_path(copy, new_path)
-            sqlite_files.require_closed(str(copy.folder / source))
-            rename_new(tree.at(source), tree.at(f"{copy.top}/{new_path}"))
+            trash.put(copy, tree, source, row)
+
+    await conflicts.change_files(host, live, delete)
+
+
+async def move_path(host: Host, live: LiveCopy, path: str, new_path: str) -> None:
+    """Move a synced file or directory within its working copy, replacing nothing. Raises `TrimaranError` and `OSError`."""
+    copy, index = live.copy, (await host.engine()).store.index
+    await _check_new_path(host, copy, path)
+    await _check_new_path(host, copy, new_path)
+    if covering_path(new_path, [path]):
+        raise usage_error(f"{path} cannot be moved into itself. Nothing was changed.")
+    source, target = f"{copy.top}/{path}", f"{copy.top}/{new_path}"
+
+    def move(_: Trash) -> None:
+        if not any(covering_path(known, [source]) for known in index.rows_around(copy, [source])):
+            raise _not_synced_error(path)
+        root = copy.folder / source
+        moved = [root, *root.rglob("*")]
+        # A relative link that changes its place could lead out of the share.
+        if parent_of(path) != parent_of(new_path) and any(inner.is_symlink() for inner in moved):
+            raise DeniedError(
+                f"{path} has symbolic links. Nothing was changed.",
+                code="unsafe-link",
+                hint="Move it in your file manager.",
+            )
+        _reject_unsafe_path(copy, *(str(new_path / inner.relative_to(root)) for inner in moved))
+        for inner in filter(Path.is_file, moved):
+            sqlite_files.require_closed(str(inner))
+        try:
+            with Tree(copy.folder) as old, Tree(copy.folder) as new:
+                rename_new(old.at(source), new.at(target))
+        except FileExistsError:
+            raise ConflictError(
+                f"{new_path} exists already. Nothing was changed.",
+                code="target-exists",
+                hint="Choose another name.",
+            ) from None
 
     await conflicts.change_files(host, live, move)
 
 
-def _reject_unsafe_path(copy: WorkingCopy, path: str) -> None:
+def _not_synced_error(path: str) -> NotFoundError:
+    return NotFoundError(f"{path} is not synced on this device. Nothing was changed.", code="no-such-path")
+
+
+def _reject_unsafe_path(copy: WorkingCopy, *paths: str) -> None:
     """Raise `DeniedError` for a new path that other programs act on. Blocks.
 
     Hold the working copy's lock, so that concurrent requests cannot each add a part of a repository.
     """
-    if unsafe := first_unsafe_path("share", [path, *git_markers_above(Path(copy.path), [path])]):
+    if unsafe := first_unsafe_path("share", [*paths, *git_markers_above(Path(copy.path), paths)]):
         raise DeniedError(
             f"Other programs act on {unsafe!r} automatically. Nothing was changed.", code="unsafe-path"
         )

@@ -11,6 +11,7 @@
 import { html } from "/preact.js";
 import { callAction } from "/api.js";
 import { Icon, Menu, SafeName, iconOf, showPrompt, showToast, withoutCommands } from "/components.js";
+import { deleteEntry, moveEntry, renameEntry } from "/edit.js";
 import { formatList, formatRate, formatSize, formatTime, formatTimeLeft, pluralize } from "/format.js";
 import { runSingleJob } from "/jobs.js";
 import { createPublicLink } from "/links.js";
@@ -194,24 +195,6 @@ const rename = (file) =>
     work: (name) => name === file.name || callAction("client.mv", { shared: shareRef(file), new_name: name }),
   });
 
-const renameEntry = ({ group, name, path }) =>
-  showPrompt({
-    title: `Rename ${baseName(path)}`,
-    yes: "Rename",
-    field: { label: "New name", value: baseName(path) },
-    work: (typed) =>
-      typed === baseName(path) || callAction("ui.move_file", { group, name, path, new_name: typed }),
-  });
-
-const deleteEntry = ({ group, name, path }) =>
-  showPrompt({
-    title: `Delete ${baseName(path)}?`,
-    text: "It is deleted for everyone. You can restore it under Trash.",
-    yes: "Delete",
-    danger: true,
-    work: () => callAction("ui.move_file", { group, name, path, new_name: null }),
-  });
-
 /** Stop seeding a share from this device. Ask for confirmation if this is the last copy. */
 async function unshare(row) {
   const send = (force) => callAction("client.unshare", { shared: shareRef(row), force });
@@ -262,7 +245,11 @@ function menuOf({ item, local: { row }, status, group, onOpen, onGet }) {
       showToast(`${file.name} was removed.`);
     }
   };
-  const mayEdit = entry?.kind === "file" && isOnDisk && row?.is_auto_published && file.may_replace;
+  const mayEdit =
+    entry &&
+    (entry.kind === "file" ? isOnDisk : item.mark === "here") &&
+    row?.is_auto_published &&
+    file.may_replace;
   return [
     status.hasConflict && { text: "Resolve the conflict…", onClick: () => location.assign(routeTo("sync")) },
     onOpen && item.kind !== "folder" && { text: "Open", onClick: () => onOpen(item) },
@@ -286,8 +273,12 @@ function menuOf({ item, local: { row }, status, group, onOpen, onGet }) {
     onOpen && isShare && { text: "Versions and copies", onClick: () => onOpen(item) },
     mayLink &&
       status.isHere &&
-      (isShare ? row?.state : item.mark) !== "changed" && { text: "Create a public link", onClick: () => createPublicLink(file, entry) },
+      (isShare ? row?.state : item.mark) !== "changed" && {
+        text: "Create a public link",
+        onClick: () => createPublicLink(file, entry),
+      },
     mayEdit && { text: "Rename", onClick: () => renameEntry(entry) },
+    mayEdit && { text: "Move…", onClick: () => moveEntry(entry) },
     mayEdit && { text: "Delete", danger: true, onClick: () => deleteEntry(entry) },
     isManaged && { text: "Rename", onClick: () => rename(file) },
     isManaged && {

@@ -142,7 +142,11 @@ export function Trackers({ trackers }) {
 function DesktopSettings() {
   const [busy, error, run, clearError] = useAction();
   const device = useQuery("ui.device", {}, busy, 0).data;
-  const checkbox = (action, isOn, text) => html`<label class="row"><input type="checkbox" key=${Boolean(error)}
+  const checkbox = (
+    action,
+    isOn,
+    text,
+  ) => html`<label class="row"><input type="checkbox" key=${Boolean(error)}
     defaultChecked=${isOn} onChange=${({ target }) => run(() => callAction(action, { enabled: target.checked }))}/>${text}</label>`;
   return html`<section class="card"><h2>Desktop</h2>
     ${device && checkbox("ui.autostart", device.starts_at_login, "Start Trimaran when I log in")}
