@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import asyncio
 from pathlib import Path
-from typing import Final
 
 from peer.errors import require_valid_name
 from peer.rpc.host import Host
@@ -20,8 +19,6 @@ from peer.web import browsing, file_manager
 from peer.web.write_locations import check_directory, check_share_path
 from trimaran.errors import ConflictError, NotFoundError
 from trimaran.reports import TrashEntry
-
-LISTED_MAX: Final = 200
 
 
 class LocalFiles:
@@ -75,11 +72,6 @@ class LocalFiles:
         live = await spooling.publishing_copy(self._host, group, name)
         await check_directory(Path(live.copy.path, path))
         await spooling.create_directory(self._host, live, path)
-
-    async def list_trash(self, group: str, search: str = "") -> object:
-        rows, search = await versions.list_trash(self._host, None), search.casefold()
-        found = [row for row in reversed(rows) if row.group == group and search in row.path.casefold()]
-        return {"rows": found[:LISTED_MAX], "total": len(found)}
 
     async def _find_in_trash(self, trashed_id: str) -> TrashEntry:
         for row in await versions.list_trash(self._host, None):

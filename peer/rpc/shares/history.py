@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import time
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
@@ -14,7 +15,7 @@ from msgspec.structs import replace
 
 from cluster.api import types as t
 from peer.manifest import Entry, FileEntry, FolderEntry, Manifest
-from peer.paths import covering_path, with_ancestors
+from peer.paths import conflict_original_path, covering_path, with_ancestors
 from peer.rpc.host import Host, handles
 from peer.rpc.shares import files
 from peer.rpc.shares.versions import differences, read_history
@@ -32,6 +33,8 @@ from trimaran.values import parse_path_in_group, parse_shared_name
 
 FETCH_SECONDS: Final = 10.0  # The wait for all manifests that this device lacks.
 _VERBS: Final = {"added": "added", "changed": "edited", "removed": "deleted", "renamed": "renamed"}
+# The default messages of `restore`, which nothing else distinguishes from an edit.
+_RESTORE_MESSAGE: Final = re.compile(r"Restore (deleted files|(a path from )?version \d+)")
 _EMPTY: Final = Manifest.of("folder", ())
 
 
@@ -56,12 +59,9 @@ async def history(host: Host, shared: str) -> r.History:
     sizes = {version.size_bytes for version in versions if version.kind == "file"}
 
     def of_share() -> list[r.HistoryEntry]:
-        changes = {version.version: _history_entry(version, []) for version in versions}
-        for step in _steps(engine, versions):
-            changes[step.version.version] = _history_entry(step.version, step.own)
         if head := engine.store.manifest(versions[-1].manifest_id):
             sizes.update(*(page.sizes for page in head.pages))
-        return list(changes.values())
+        return _describe_versions(engine, versions)
 
     def of_path() -> list[r.HistoryEntry]:
         changes: list[r.HistoryEntry] = []
@@ -102,6 +102,47 @@ async def history(host: Host, shared: str) -> r.History:
     return r.History(changes=changes, warnings=warnings)
 
 
+async def recent_changes(host: Host, group: str, name: str, count: int) -> list[r.HistoryEntry]:
+    """Describe the last `count` versions of a share, oldest first. Raises `TrimaranError`."""
+    engine = await host.engine()
+    versions = (await read_history(host, group, name))[-count - 1 :]
+    await _fetch_manifests(engine, versions)
+    return (await asyncio.to_thread(_describe_versions, engine, versions))[-count:]
+
+
+def _describe_versions(engine: Engine, versions: Sequence[t.FileView]) -> list[r.HistoryEntry]:
+    """Return an entry for each version of a share. Blocks."""
+    entries = {version.version: _history_entry(version, []) for version in versions}
+    for step in _steps(engine, versions):
+        entries[step.version.version] = _history_entry(step.version, _by_deleted_directory(step))
+    return list(entries.values())
+
+
+def _by_deleted_directory(step: _Step) -> list[r.Difference]:
+    """Return a step's own changes, in which a directory that was deleted as a whole stands for its files."""
+    changes: dict[str, r.Difference] = {}
+    for change in step.own:
+        path = change.path
+        if change.change == "removed":
+            outermost_first = reversed(with_ancestors([path]))
+            path = next(
+                (outer for outer in outermost_first if outer in changes or not step.manifest.has_path(outer)),
+                path,
+            )
+        changes.setdefault(path, replace(change, path=path))
+    return list(changes.values())
+
+
+def _is_chosen_conflict_copy(engine: Engine, step: _Step, path: str) -> bool:
+    """Return whether a removed path is a conflict copy that has taken its original's place. Blocks."""
+    original = conflict_original_path(path)
+    previous = engine.store.manifest(step.previous.manifest_id) if original and step.previous else None
+    if original is None or previous is None:
+        return False
+    copy, kept = previous.find(path), step.manifest.find(original)
+    return copy is not None and kept is not None and copy.file_hash == kept.file_hash
+
+
 @handles(Files.deleted_from)
 async def deleted_files(host: Host, shared: str) -> r.DeletedFiles:
     engine = await host.engine()
@@ -114,7 +155,7 @@ async def deleted_files(host: Host, shared: str) -> r.DeletedFiles:
         for step in _steps(engine, versions):
             sizes: Counter[str] = Counter()
             for change in step.changes:
-                if change.change != "removed":
+                if change.change != "removed" or _is_chosen_conflict_copy(engine, step, change.path):
                     continue
                 # A directory that was deleted as a whole stands for its files.
                 for path in reversed(with_ancestors([change.path])):
@@ -259,6 +300,9 @@ def _history_entry(version: t.FileView, own: Sequence[r.Difference]) -> r.Histor
         available = "yes" if version.seeders else "maybe"
     verb = "changed" if version.parent_id else "shared"
     summary = _summary(version.shared_by, own) if own else f"{version.shared_by} {verb} {version.name}"
+    if _RESTORE_MESSAGE.fullmatch(version.message):
+        restored = [change.path for change in own if change.change != "removed"]
+        summary = f"{version.shared_by} restored {format_names(restored or [version.name], 2)}"
     return convert_struct(
         version, r.HistoryEntry, available=available, changed_by=version.shared_by, summary=summary
     )

@@ -140,7 +140,7 @@ def differences(old: Manifest, new: Manifest, name: str, within: str = "") -> li
     return sorted(found, key=lambda difference: difference.path)
 
 
-async def _trash(host: Host, below: Path | None) -> tuple[Trash, list[TrashRow]]:
+async def find_trash(host: Host, below: Path | None) -> tuple[Trash, list[TrashRow]]:
     trash = (await host.engine()).trash
 
     def find() -> list[TrashRow]:
@@ -155,7 +155,7 @@ async def _trash(host: Host, below: Path | None) -> tuple[Trash, list[TrashRow]]
     return trash, await asyncio.to_thread(find)
 
 
-def _report(row: TrashRow, stored_at: Path | None = None) -> r.TrashEntry:
+def trash_entry(row: TrashRow, stored_at: Path | None = None) -> r.TrashEntry:
     return r.TrashEntry(
         id=row.stored[:ID_CHARS],
         group=row.group.name,
@@ -163,7 +163,7 @@ def _report(row: TrashRow, stored_at: Path | None = None) -> r.TrashEntry:
         version=row.version,
         path=str(Path(row.folder, row.path)),
         stored_at=str(stored_at or location(row)),
-        reason=row.reason.value,  # type: ignore[arg-type]  # `_trash` omits snapshots.
+        reason=row.reason.value,  # type: ignore[arg-type]  # `find_trash` omits snapshots.
         size_bytes=row.size_bytes,
         trashed_at=rfc3339(int(row.trashed_at * 1000)),
         is_in_history=row.is_chunked and not stored_at,
@@ -172,13 +172,13 @@ def _report(row: TrashRow, stored_at: Path | None = None) -> r.TrashEntry:
 
 @handles(declared.Trash.list)
 async def list_trash(host: Host, below: Path | None) -> list[r.TrashEntry]:
-    return [_report(row) for row in (await _trash(host, below))[1]]
+    return [trash_entry(row) for row in (await find_trash(host, below))[1]]
 
 
 @handles(declared.Trash.restore)
 async def restore(host: Host, what: Path, to: Path | None) -> list[r.TrashEntry]:
-    trash, rows = await _trash(host, None)
-    rows = [row for row in rows if row.stored[:ID_CHARS] == what.name] or (await _trash(host, what))[1]
+    trash, rows = await find_trash(host, None)
+    rows = [row for row in rows if row.stored[:ID_CHARS] == what.name] or (await find_trash(host, what))[1]
     if not rows:
         raise NotFoundError(
             f"{what} is not in the trash.",
@@ -197,9 +197,9 @@ async def restore(host: Host, what: Path, to: Path | None) -> list[r.TrashEntry]
         folder, inner = (Path(row.folder), row.path) if to is None else (to, str(path.relative_to(above)))
         try:
             await asyncio.to_thread(trash.restore, row, folder, inner)
-            restored.append(_report(row, folder / inner))
+            restored.append(trash_entry(row, folder / inner))
         except FileExistsError:
-            taken.append(replace(_report(row), path=str(folder / inner), stays=True))
+            taken.append(replace(trash_entry(row), path=str(folder / inner), stays=True))
         except OSError as error:
             raise UsageError(
                 f"{folder / inner} cannot be written: {error.strerror}. It stays in the trash; {len(restored)} others were restored.",
@@ -217,7 +217,7 @@ async def restore(host: Host, what: Path, to: Path | None) -> list[r.TrashEntry]
 
 @handles(declared.Trash.empty)
 async def empty(host: Host, below: Path | None) -> list[r.TrashEntry]:
-    trash, rows = await _trash(host, below)
+    trash, rows = await find_trash(host, below)
     deleted = await asyncio.to_thread(trash.delete, rows)
     await asyncio.to_thread((await host.engine()).history.collect)
-    return [_report(row) for row in deleted]
+    return [trash_entry(row) for row in deleted]

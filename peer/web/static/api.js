@@ -12,10 +12,11 @@ const SLOW_MAX = 3;
 const SLOW_ACTIONS = new Set([
   "client.diff",
   "client.log",
-  "files.deleted_from",
   "files.stat",
   "ui.browse",
+  "ui.changes",
   "ui.preview",
+  "ui.trash",
 ]);
 
 /** An error from the daemon. `outcome` is "indefinite" if the action may have taken effect. */

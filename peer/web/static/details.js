@@ -192,8 +192,6 @@ function Versions({ file, path, history, old, onPreview }) {
     await run(async () => {
       const { warnings } = await callAction("client.restore", {
         shared: versionRef(version, path),
-        // The trackers store the message, so it must not name the path.
-        message: path ? "" : `Restored version ${version.version}`,
       });
       const message = `Version ${version.version} was restored.`;
       if (onPreview) {

@@ -1,4 +1,4 @@
-// The view of one group: its breadcrumb and toolbar, the Files, People and Trash tabs, notices about
+// The view of one group: its breadcrumb and toolbar, the Files, Changes, People and Trash tabs, notices about
 // downloads, and the state of its synced folders.
 //
 // `group.role` is null while the user's join request is pending. A problem with `consent` is a download that
@@ -29,7 +29,7 @@ import {
 import { itemOfShare } from "/sources.js";
 import { SyncDialog } from "/selective_sync.js";
 import { SyncState } from "/sync.js";
-import { Trash } from "/trash.js";
+import { Changes, Trash } from "/trash.js";
 
 const SEARCH_DEBOUNCE_MS = 200;
 const NOTES_SHOWN = 3;
@@ -103,6 +103,9 @@ export function Group({
   const tabContent = () => {
     if (tab === "people") {
       return html`<${People} group=${group} me=${me}/>`;
+    }
+    if (tab === "changes") {
+      return html`<${Changes} group=${group} files=${files}/>`;
     }
     if (tab === "trash") {
       return html`<${Trash} group=${group} files=${files}/>`;
@@ -206,7 +209,7 @@ function Tabs({ group, tab }) {
   const link = (name, text, badge) => html`<a href=${routeTo("group", group.name, name)}
     aria-current=${tab === name ? "page" : null}>${text}${badge}</a>`;
   return html`<nav class="tabs" aria-label="Group sections">
-    ${link("files", "Files")}${link("people", "People", html`<${Badge} count=${group.requests.length}/>`)}${link("trash", "Trash")}</nav>`;
+    ${link("files", "Files")}${link("changes", "Changes")}${link("people", "People", html`<${Badge} count=${group.requests.length}/>`)}${link("trash", "Trash")}</nav>`;
 }
 
 /** Download errors and confirmation prompts, and notices about shares that the group does not have yet. */
