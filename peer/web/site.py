@@ -24,6 +24,7 @@ import msgspec
 import orjson
 from aiohttp import web
 
+from peer.web import pdf_frame
 from peer.web.access import is_same_user
 from peer.web.connections import CONNECTIONS, Connections
 from trimaran.errors import ErrorDocument, Exit, TrimaranError
@@ -40,7 +41,7 @@ _MEDIA_TYPES: Final = {
 }
 HEADERS: Final = {
     "Content-Security-Policy": "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; "
-    "img-src 'self'; media-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; "
+    "img-src 'self'; media-src 'self'; frame-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; "
     "require-trusted-types-for 'script'",
     "Cache-Control": "no-store",
     "Cross-Origin-Opener-Policy": "same-origin",
@@ -88,7 +89,8 @@ def create_app(index_file: str, hostname: str, is_valid: Callable[[str], bool]) 
             except web.HTTPException as error:
                 response = reject(error.status, "rejected", error.reason)
         if not response.prepared:
-            response.headers.update(HEADERS)
+            for name, value in HEADERS.items():
+                response.headers.setdefault(name, value)
         return response
 
     async def send_file(request: web.Request) -> web.Response:
@@ -104,6 +106,7 @@ def create_app(index_file: str, hostname: str, is_valid: Callable[[str], bool]) 
     app = web.Application(middlewares=[guard], client_max_size=BODY_BYTES_MAX)
     app[CONNECTIONS] = connections
     app.router.add_get("/{file:[a-z._]{0,64}}", send_file)
+    app.router.add_get(pdf_frame.ROUTE, pdf_frame.send_file)
     return app
 
 

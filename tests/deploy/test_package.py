@@ -37,7 +37,9 @@ def test_the_wheel_holds_exactly_the_five_packages(tmp_path: Path) -> None:
         "trimaran_cli",
     }
     assert {"trimaran/py.typed", "trimaran_cli/menu/main.py", "cluster/client/client.py"} <= set(names)
-    assert {"peer/web/static/index.html", "peer/web/static/preact.js"} <= set(names)
+    assert {"peer/web/static/index.html", "peer/web/static/preact.js", "peer/web/pdfjs/pdf.min.mjs"} <= set(
+        names
+    )
     assert {str(path.relative_to(ROOT)) for path in ROOT.glob("peer/web/static/[!.]*")} <= set(names)
     assert not [name for name in names if re.search(r"(^|[/_])(conf)?test", name) or name.endswith(".pyc")]
 

@@ -1,11 +1,11 @@
 // The preview of a shared file, streamed from the group without a download.
 //
 // The content is untrusted. It may reach the DOM only as the source of an <img>, <audio> or <video> element,
-// or as a text node.
+// or as a text node. A PDF is drawn in a sandboxed frame.
 
-import { html, useEffect, useRef, useState } from "/preact.js";
+import { html, useEffect, useLayoutEffect, useMemo, useRef, useState } from "/preact.js";
 import { ApiError, callAction, runSlowRequest } from "/api.js";
-import { ErrorNote } from "/components.js";
+import { ErrorNote, Icon } from "/components.js";
 import { formatSize } from "/format.js";
 
 const TEXT_BYTES_MAX = 256 << 10;
@@ -66,7 +66,8 @@ export function Preview({ shared, name }) {
   if (error) {
     content = html`<${ErrorNote} error=${error}><button onClick=${retry}>Try again</button><//>`;
   } else if (preview) {
-    const Viewer = { image: Picture, audio: Player, video: Player }[preview.kind] || Text;
+    const Viewer =
+      { image: Picture, audio: Player, video: Player }[preview.kind] || (/\.pdf$/i.test(name) ? Pdf : Text);
     content = html`<${Viewer} key=${preview.address} ...${preview} name=${name} seconds=${seconds} onProblem=${fail}/>`;
   }
   return html`<div class="preview">${content}</div>`;
@@ -153,28 +154,87 @@ function decodeText(bytes) {
   return /[\0-\x06\x0e-\x19]/.test(text) || text.startsWith("%PDF-") ? null : text;
 }
 
-async function firstBytes(address, signal) {
-  const response = await fetch(address, { headers: { Range: `bytes=0-${TEXT_BYTES_MAX - 1}` }, signal });
-  if (!response.ok) {
-    throw new ApiError((await response.json()).error);
+/** Fetch the start of a file. Returns undefined until it has arrived, and while `count` is 0. */
+function useFirstBytes(address, count, onProblem) {
+  const [bytes, setBytes] = useState(undefined);
+  useEffect(() => {
+    const controller = new AbortController();
+    const { signal } = controller;
+    const read = async () => {
+      const response = await fetch(address, { headers: { Range: `bytes=0-${count - 1}` }, signal });
+      if (!response.ok) {
+        throw new ApiError((await response.json()).error);
+      }
+      return new Uint8Array(await response.arrayBuffer());
+    };
+    if (count) {
+      runSlowRequest(read).then(setBytes, async (error) => {
+        if (!signal.aborted) {
+          onProblem(error instanceof ApiError ? error : (await fetchProblem(address)) || INTERRUPTED);
+        }
+      });
+    }
+    return () => controller.abort();
+  }, [count]);
+  return bytes;
+}
+
+function Pdf({ address, entry, name, onProblem }) {
+  const [isWanted, setWanted] = useState(entry.size_bytes <= PICTURE_BYTES_MAX);
+  const bytes = useFirstBytes(address, isWanted ? Math.max(1, entry.size_bytes) : 0, onProblem);
+  if (!isWanted) {
+    return html`<${Placeholder}>This document is ${formatSize(entry.size_bytes)}.
+      <button onClick=${() => setWanted(true)}>Show it</button><//>`;
   }
-  return new Uint8Array(await response.arrayBuffer());
+  return bytes ? html`<${PdfPages} bytes=${bytes} name=${name}/>` : html`<${Waiting}/>`;
+}
+
+/** The frame that draws a PDF, and the buttons that turn its pages. The frame's messages are untrusted. */
+function PdfPages({ bytes, name }) {
+  const frame = useRef();
+  const [pages, setPages] = useState(0);
+  const [page, setPage] = useState(1);
+  const [hasFailed, setFailed] = useState(false);
+  const send = (message) => frame.current?.contentWindow.postMessage(message, "*");
+  useLayoutEffect(() => {
+    const receive = ({ source, data }) => {
+      if (source !== frame.current?.contentWindow) {
+        return;
+      }
+      if (data.isReady) {
+        send({ bytes });
+      } else if (Number.isSafeInteger(data.pages)) {
+        setPages(data.pages);
+      } else if (data.hasFailed) {
+        setFailed(true);
+      }
+    };
+    addEventListener("message", receive);
+    return () => removeEventListener("message", receive);
+  }, []);
+  useEffect(() => {
+    if (pages) {
+      send({ page });
+    }
+  }, [pages, page]);
+  if (hasFailed) {
+    return html`<${Placeholder}>This PDF is damaged, or needs a password.<//>`;
+  }
+  const turn = (
+    label,
+    icon,
+    to,
+  ) => html`<button class="plain" aria-label=${label} disabled=${to < 1 || to > pages}
+    onClick=${() => setPage(to)}><${Icon} name=${icon}/></button>`;
+  return html`<iframe ref=${frame} sandbox="allow-scripts" src="/pdf/pdf_frame.html" title=${`Preview of ${name}`}></iframe>
+    <div class="row">${turn("Previous page", "left", page - 1)}
+      <span class="quiet" role="status">${pages ? `Page ${page} of ${pages}` : "Opening…"}</span>
+      ${turn("Next page", "right", page + 1)}</div>`;
 }
 
 function Text({ address, entry, name, onProblem }) {
-  const [text, setText] = useState(undefined);
-  useEffect(() => {
-    const controller = new AbortController();
-    runSlowRequest(() => firstBytes(address, controller.signal)).then(
-      (bytes) => setText(decodeText(bytes)),
-      async (error) => {
-        if (!controller.signal.aborted) {
-          onProblem(error instanceof ApiError ? error : (await fetchProblem(address)) || INTERRUPTED);
-        }
-      },
-    );
-    return () => controller.abort();
-  }, []);
+  const bytes = useFirstBytes(address, TEXT_BYTES_MAX, onProblem);
+  const text = useMemo(() => bytes && decodeText(bytes), [bytes]);
   if (text === undefined) {
     return html`<${Waiting}/>`;
   }
