@@ -100,7 +100,7 @@ class Notifications:
         while True:
             await asyncio.sleep(timings.notice_seconds)
             with suppress(TrimaranError):  # The user has logged out, or the settings file is invalid.
-                if self._host.running_engine and await asyncio.to_thread(
+                if self._host.running_engine is not None and await asyncio.to_thread(
                     notifications_enabled, self._host.options
                 ):
                     await self._check(timings)

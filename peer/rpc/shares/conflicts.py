@@ -6,11 +6,15 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Literal
 
-from peer.paths import conflict_original_path, permanent_copy_paths
+from msgspec import Struct
+
+from peer.paths import conflict_original_path, path_in_share, permanent_copy_paths
 from peer.rpc.host import Host
 from peer.storage.atomic import Tree, rename_new
+from peer.storage.index import Signature
 from peer.storage.trash import Trash
 from peer.sync.state.copies import LiveCopy
+from state_machine.schema.timestamps import rfc3339
 from trimaran.errors import NotFoundError
 from trimaran.reports import SyncFolder
 
@@ -33,6 +37,36 @@ async def find_conflict(host: Host, group: str, path: str) -> LiveCopy:
             for live in engine.sync.copies.at(f"{report.folder}/{conflict_original_path(top) or top}"):
                 return live
     raise NotFoundError("This conflict is already resolved. Nothing was changed.", code="no-conflict")
+
+
+class ConflictSide(Struct):
+    """One of the two files of a conflict, as it is on this device."""
+
+    size_bytes: int
+    modified_at: str  # RFC 3339.
+    shared: str  # GROUP/NAME@N/PATH if the group has exactly this content, and otherwise "".
+
+
+async def conflict_sides(host: Host, group: str, path: str) -> list[ConflictSide | None]:
+    """Describe the original and the conflict copy at an absolute path. A side that is no file is None."""
+    copy, store = (await find_conflict(host, group, path)).copy, (await host.engine()).store
+    conflict_copy = str(Path(path).relative_to(copy.folder))
+
+    def describe(side: str) -> ConflictSide | None:
+        file = copy.folder / side
+        if not file.is_file() or file.is_symlink():
+            return None
+        signature, shared = Signature.from_stat(file.lstat()), ""
+        row = store.index.rows_around(copy, [side]).get(side)
+        if row is not None and row.signature == signature and copy.base is not None:
+            manifest = store.manifest(copy.base.manifest_id)
+            entry = manifest.find(path_in_share(side)) if manifest else None
+            if entry is not None and entry.file_hash == row.content:
+                shared = f"{copy.label}@{copy.base.version}/{entry.path}"
+        return ConflictSide(signature.size_bytes, rfc3339(signature.mtime_ns // 1_000_000), shared)
+
+    sides = conflict_original_path(conflict_copy) or conflict_copy, conflict_copy
+    return [await asyncio.to_thread(describe, side) for side in sides]
 
 
 async def resolve_conflict(host: Host, live: LiveCopy, path: str, keep: Keep) -> None:

@@ -13,7 +13,8 @@ import {
   useAction,
   withoutCommands,
 } from "/components.js";
-import { formatList, pluralize, shellQuote } from "/format.js";
+import { formatList, formatSize, formatTime, pluralize, shellQuote } from "/format.js";
+import { Preview } from "/preview.js";
 import { useQuery } from "/queries.js";
 import { folderRoute, routeTo, shareRef } from "/routes.js";
 import { SYNC_EFFECTS, SelectionDialog, deselectedPaths, targetOf } from "/selective_sync.js";
@@ -241,6 +242,7 @@ function Conflict({ folder, path, members }) {
   const { name, inner } = locate(folder, path);
   const shared = `${shareRef({ group, name })}/${inner.replace(CONFLICT_MARKER, "")}`;
   const changes = useQuery("client.log", { shared }, folder.sync_state).data?.changes ?? [];
+  const sides = useQuery("ui.conflict_sides", { group, path }, [folder.sync_state, folder.unpublished]).data;
   const authors = changes.map((change) => change.changed_by);
   const shown = shortPath(folder, path);
   const label = shown.match(CONFLICT_MARKER)?.[1];
@@ -260,7 +262,23 @@ function Conflict({ folder, path, members }) {
     ["Keep both", keep("both")],
   ];
   return html`<${Item} title=${shown.replace(CONFLICT_MARKER, "")} answers=${answers} onShow=${() => showInFolder(group, name, inner)}>
-    ${areNamed ? `${first} and ${second} both changed it.` : "It was changed on two devices."}<//>`;
+    ${areNamed ? `${first} and ${second} both changed it.` : "It was changed on two devices."}
+    ${
+      sides &&
+      html`<div class="sides">
+      <${Side} label=${areNamed ? `${first}'s` : "The current file"} name=${shown.replace(CONFLICT_MARKER, "")} side=${sides[0]}/>
+      <${Side} label=${areNamed ? `${second}'s` : "The conflict copy"} name=${shown} side=${sides[1]}/></div>`
+    }<//>`;
+}
+
+/** One side of a conflict. Previews show only what the group has, because a tab may not read other local files. */
+function Side({ label, name, side }) {
+  const facts = side
+    ? `${formatTime(side.modified_at)} · ${formatSize(side.size_bytes)}`
+    : "A folder, a link, or deleted";
+  return html`<figure><figcaption><strong><${SafeName}>${label}<//></strong><p class="quiet">${facts}</p></figcaption>
+    ${side?.shared && html`<${Preview} shared=${side.shared} name=${name}/>`}
+    ${side && !side.shared && html`<p class="quiet">It has no preview, because it is not published.</p>`}</figure>`;
 }
 
 /** A path or a share that cannot be synced. `inner` is set for a path. */

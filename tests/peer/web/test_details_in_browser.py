@@ -145,7 +145,7 @@ async def test_previews_need_no_download_and_cannot_run_scripts(
     assert await shown.get_by_alt_text("Preview of harbour.png").evaluate(
         "(picture) => picture.decode().then(() => picture.naturalWidth)"
     )
-    await shown.get_by_text("On 1 device").wait_for()
+    await shown.get_by_text("ana/ana has it").wait_for()
     shown = await open_details(page, "log.txt")
     await shown.get_by_text("Zeile 7: größer").wait_for()
     await shown.get_by_text("Showing the first 256.0 KiB").wait_for()
@@ -224,7 +224,7 @@ async def test_restore_versions_and_resolve_conflicts(
     await publish("notes.txt", {"notes.txt": "a bad text"}, "Shorter")
     await shown.get_by_text("a bad text").wait_for()
     await until(lambda: has("notes.txt", "a bad text"), 60)
-    await shown.get_by_text("1 of 1 has it").wait_for()
+    await shown.get_by_text("ben/ben has it").wait_for()
     await shown.get_by_role("button", name="Preview: version 1").click()
     await shown.get_by_text("the good text").wait_for()
     await shown.get_by_role("button", name="Restore: version 1").click()
@@ -238,7 +238,7 @@ async def test_restore_versions_and_resolve_conflicts(
             await publish("harbour at dawn.jpg", {}, message)
             await until((synced / "harbour at dawn.jpg").exists)
         shown = await open_details(page, "harbour at dawn.jpg")
-        for text in ("With the whole fleet", "1 of 1 has it", "On 2 devices", "On this device"):
+        for text in ("With the whole fleet", "ana/ana has it", "ben/ben has it", "On this device"):
             await shown.get_by_text(text).wait_for()
         await shown.get_by_role("img").wait_for()
         await shown.get_by_role("button", name="Restore: version 1").wait_for()
@@ -251,8 +251,8 @@ async def test_restore_versions_and_resolve_conflicts(
     await until(is_replicated, 60)
     await ana.rm("boats/notes.txt")
     await page.get_by_role("link", name="Trash").click()
-    await page.get_by_role("button", name="Restore notes.txt for the group").click()
-    await page.get_by_text("Restored notes.txt to boats").wait_for()
+    await page.get_by_role("button", name="Restore notes.txt").click()
+    await page.get_by_text("Restored notes.txt").wait_for()
     await page.context.close()
 
     for name in "ab":
@@ -344,10 +344,10 @@ async def test_a_file_is_undeleted_and_another_gets_yesterdays_version(
 
     page = await browser.open(await ana.ui())
     await page.get_by_role("link", name="Trash").click()
-    deleted = page.get_by_role("region", name="Deleted from work")
-    await deleted.get_by_role("cell", name="ana", exact=True).wait_for()
+    deleted = page.get_by_role("listitem").filter(has_text="work/budget.csv")
+    await deleted.get_by_text("Deleted by ana").wait_for()
     await assert_accessible(page)
-    await deleted.get_by_role("button", name="Restore budget.csv").click()
+    await deleted.get_by_role("button", name="Restore").click()
     await deleted.wait_for(state="detached")
     await arrives(anas / "budget.csv", "1")
 

@@ -74,7 +74,7 @@ async def test_select_pause_and_resolve_conflicts(
 
     await click(page, "Pause")
     await page.get_by_text("Paused", exact=True).wait_for()
-    write(bens, dict.fromkeys(edited, "Ben's text"))
+    write(bens, {"brief.md": "Ben's text", "budget.csv": "Ben's sums", "notes.txt": "Ben's notes"})
     await page.get_by_text("Paused: 3 changes wait").wait_for()
     (before,) = await ana.ls("boats")
     write(anas, dict.fromkeys(edited, "by Ana"))
@@ -84,18 +84,30 @@ async def test_select_pause_and_resolve_conflicts(
     await until_title(page, "(3) Trimaran")
     await page.get_by_text("Ana and Ben both changed it").nth(2).wait_for()
     await page.get_by_text("Needs an answer").wait_for()
+    sides = page.get_by_role("group", name="brief.md").get_by_role("figure")
+    await sides.filter(has_text="Ana's").filter(has_text="6 B").get_by_text("by Ana").wait_for()
+    await sides.filter(has_text="10 B").get_by_text("Ben's text").wait_for()
     await assert_accessible(page)
     await take_screenshot(page, "synced-folders")
     for name, answer in zip(edited, ("Keep Ana's", "Keep Ben's", "Keep both"), strict=True):
         await click(page.get_by_role("group", name=name), answer)
         await page.get_by_role("group", name=name).wait_for(state="detached")
     await until_title(page, "Trimaran")
-    await arrives(anas / "budget.csv", "Ben's text")
+    await arrives(anas / "budget.csv", "Ben's sums")
     (kept,) = bens.glob("notes (Ben *).txt")
-    await arrives(anas / kept.name, "Ben's text")
+    await arrives(anas / kept.name, "Ben's notes")
     await until(lambda: names(anas) == {*edited, kept.name, "photos", "raw video"})
     assert (bens / "brief.md").read_text() == (bens / "notes.txt").read_text() == "by Ana"
     assert names(anas / "photos") == {"cover.jpg"}
+
+    # The trash has each side that was discarded, once, and no side that was kept.
+    await page.get_by_role("link", name="boats", exact=True).click()
+    await page.get_by_role("link", name="Trash").click()
+    trashed = page.get_by_role("region", name="Trash").get_by_role("listitem")
+    await trashed.filter(has_text="brief.conflict").get_by_text("Deleted by Ben").wait_for()
+    await trashed.filter(has_text="budget.csv").get_by_text("Replaced on this device").wait_for()
+    assert await trashed.filter(has_text=".conflict").count() == 1
+    await page.get_by_role("link", name="Synced folders").click()
 
     # Deselecting spares what only this device has, and says so.
     await click(page, "Pause")

@@ -1,0 +1,125 @@
+"""A member moves, links, deletes, restores and previews single files of a synced folder in the browser."""
+
+from __future__ import annotations
+
+import hashlib
+from pathlib import Path
+from typing import Any
+
+import pytest
+from matplotlib.backends.backend_pdf import PdfPages
+from matplotlib.figure import Figure
+
+from peer.settings import PublicLinkAddress
+from testkit.browser import ROOT, Browser, assert_accessible, take_screenshot
+from testkit.files import arrives, names, write
+from testkit.peers.devices import Devices
+from testkit.waiting import until
+
+pytestmark = pytest.mark.slow
+
+
+async def click(within: Any, *labels: str) -> None:
+    for label in labels:
+        await within.get_by_role("button", name=label, exact=True).click()
+
+
+async def choose(page: Any, row: str, item: str) -> Any:
+    """Choose an item of a row's menu, and return the dialog that it opens."""
+    await click(page, f"Actions for {row}")
+    await page.get_by_role("menuitem", name=item, exact=True).click()
+    return page.get_by_role("dialog")
+
+
+async def test_move_link_delete_and_restore(devices: Devices, browser: Browser, home_folder: Path) -> None:
+    ana = await devices.add("Ana", public_links=PublicLinkAddress(listen="127.0.0.1:0"))
+    ben = await devices.add("Ben")
+    await ana.configure_group(public_links=True)
+    files = {
+        "brief.md": "brief",
+        "notes.txt": "notes",
+        "Logo/a.svg": "a",
+        "Drafts/1.txt": "1",
+        "Drafts/2.txt": "2",
+    }
+    anas, bens = write(home_folder / "anas", files), home_folder / "bens"
+    (anas / "Final").mkdir()
+    await ana.sync.add("boats/Campaign", anas)
+    await ben.sync.add("boats/Campaign", bens)
+    await arrives(bens / "notes.txt", "notes")
+    page = await browser.open(await ana.ui())
+    await page.get_by_role("link", name="Campaign").click()
+
+    await click(await choose(page, "notes.txt", "Create a public link"), "Create link")
+    url = await page.get_by_label("Link", exact=True).input_value()
+    assert await (await page.request.get(url)).text() == "notes"
+    await click(page, "Done")
+
+    for name, moved in (("brief.md", "brief.md"), ("Logo", "Logo/a.svg")):
+        dialog = await choose(page, name, "Move…")
+        await dialog.get_by_role("button", name="Final").wait_for()
+        await assert_accessible(page)
+        await click(dialog, "Final", "Move here")
+        await arrives(bens / "Final" / moved, files[moved])
+        await page.get_by_role("row", name=name).wait_for(state="detached")
+    await click(await choose(page, "Drafts", "Delete"), "Delete")
+    await until(lambda: "Drafts" not in names(bens))
+    (bens / "notes.txt").unlink()
+    await until(lambda: names(anas) == {"Final"})
+
+    await page.get_by_role("link", name="Trash").click()
+    trashed = page.get_by_role("region", name="Trash").get_by_role("listitem")
+    await trashed.filter(has_text="notes.txt").get_by_text("Deleted by Ben").wait_for()
+    await trashed.filter(has_text="Drafts").get_by_text("Deleted by Ana").wait_for()
+    assert await trashed.count() == 2
+    await assert_accessible(page)
+    await click(page, "Restore Campaign/notes.txt")
+    await arrives(bens / "notes.txt", "notes")
+
+    await page.get_by_role("link", name="Changes").click()
+    for change in ("Ana restored notes.txt", "Ben deleted notes.txt", "Ana deleted Drafts"):
+        await page.get_by_text(change, exact=True).wait_for()
+    await assert_accessible(page)
+    await take_screenshot(page, "changes")
+
+
+async def test_a_pdf_is_drawn_in_a_sandbox(devices: Devices, browser: Browser, home_folder: Path) -> None:
+    folder = write(home_folder / "Print", {"broken.pdf": "<script>alert(1)</script>"})
+    with PdfPages(folder / "brochure.pdf") as pdf:
+        for title, colour in (("Spring", "#ff0000"), ("Summer", "#0000ff")):
+            figure = Figure(facecolor=colour)
+            figure.text(0.1, 0.8, title, size=40, color="white")
+            pdf.savefig(figure)
+    ana = await devices.add("ana")
+    await ana.share(folder)
+    page = await browser.open(await ana.ui())
+    await page.get_by_role("link", name="Print").click()
+    await click(page, "brochure.pdf")
+    canvas = page.frame_locator("iframe").locator("canvas")
+    pixel = "canvas => [...canvas.getContext('2d').getImageData(5, 5, 1, 1).data]"
+    assert await canvas.filter(has_text="Spring").evaluate(pixel) == [255, 0, 0, 255]
+    await click(page, "Next page")
+    assert await canvas.filter(has_text="Summer").evaluate(pixel) == [0, 0, 255, 255]
+    await page.get_by_text("Page 2 of 2").wait_for()
+    await assert_accessible(page)
+    assert not browser.faults
+
+    # This is what a script could do if a hostile file exploited pdf.js.
+    for attempt in (
+        "sessionStorage.length",
+        "parent.document.title",
+        "fetch('/api/enter', {mode: 'no-cors'})",
+    ):
+        assert await canvas.evaluate(
+            f"async () => {{ try {{ await {attempt} }} catch {{ return true }} }}"
+        ), attempt
+    await click(page, "Close", "broken.pdf")
+    await page.get_by_text("This PDF is damaged").wait_for()
+    browser.faults[:] = [fault for fault in browser.faults if "/api/enter" not in fault]
+
+
+def test_the_vendored_pdfjs_is_unmodified() -> None:
+    directory = ROOT / "peer/web/pdfjs"
+    for line in (directory / "SHA256SUMS").read_text().splitlines():
+        digest, name = line.split()
+        assert hashlib.sha256((directory / name).read_bytes()).hexdigest() == digest, name
