@@ -4,6 +4,7 @@
 
     trimaran.share("model", group="crew")
     path = trimaran.get("crew/model", to="models").path
+    directory = trimaran.cached_path("crew/model@3")
     header = trimaran.open("crew/data@3/x.csv").readline()
     with trimaran.connect() as client:
         names = [file.name for file in client.ls("crew")]
@@ -17,13 +18,25 @@ directory, where a downloaded file could shadow a real module.
 
 from trimaran.version import __version__ as __version__
 
-__all__ = ["Client", "TrimaranError", "connect", "errors", "get", "open", "reports", "share", "timeout"]
+__all__ = [
+    "Client",
+    "TrimaranError",
+    "cached_path",
+    "connect",
+    "errors",
+    "get",
+    "ls",
+    "open",
+    "reports",
+    "share",
+    "timeout",
+]
 
 # Type checkers treat this name as true. Defining it here avoids importing `typing`.
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from trimaran import errors, reports
-    from trimaran.client import Client, connect, get, open, share, timeout
+    from trimaran.client import Client, cached_path, connect, get, ls, open, share, timeout
     from trimaran.errors import TrimaranError
 else:
 

@@ -66,6 +66,9 @@ SETTINGS: Final = {
         "auto",
         "Space for old versions, like 20G; 0 is unlimited. auto is a tenth of the free space, up to 10G.",
     ),
+    "cache_size": Setting(
+        parse_size, "50G", "Space for the versions that cached_path returns; 0 is unlimited."
+    ),
     "notifications": Setting(parse_boolean, "true", "Show a desktop notification when you are needed."),
     "compress": Setting(parse_compression, "auto", "Compress pieces: auto, always or never."),
     "link_listen": Setting(parse_address, "", "HOST:PORT on which public links are served."),

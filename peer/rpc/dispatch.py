@@ -39,6 +39,7 @@ from peer.rpc.errors import user_error
 from peer.rpc.host import HANDLERS, Host, SendData
 from peer.rpc.shares import (  # noqa: F401
     browse,
+    cached_versions,
     files,
     history,
     restore,

@@ -235,6 +235,16 @@ class Deployment:
         self.owner.cli.answer("replica", "approve", GROUP, f"{user}/{user}")
         return device
 
+    def add_server(self, name: str) -> Device:
+        """Return a device without a daemon, whose environment has an access key."""
+        device = self._new_device(name)
+        device.cli.variables["TRIMARAN_KEY"] = self.owner.cli.answer("key", "create", GROUP, name)["key"]
+        return device
+
+    def kill_tracker(self) -> None:
+        assert self._tracker is not None
+        self._tracker.kill()
+
     def save_snapshot(self) -> None:
         self._operator.answer(
             "cluster", "snapshot", str(self._snapshot), "--with-keys", "--operator", str(self._data)
@@ -242,8 +252,7 @@ class Deployment:
 
     def restore_snapshot(self) -> None:
         """Kill the tracker, and start a new one at the same address from the saved snapshot."""
-        assert self._tracker is not None
-        self._tracker.kill()
+        self.kill_tracker()
         self._data = self._folder / "restored-tracker"
         self._operator.answer(
             "tracker",

@@ -39,6 +39,7 @@ from .usage_errors import parser_error
 _FOLDERS_WITH_KEYS = ("data_dir", "operator")
 # Commands that never log in with an access key from the environment.
 _WITHOUT_ACCOUNT = (
+    "cache",
     "config",
     "tracker",
     "cluster",

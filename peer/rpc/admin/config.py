@@ -16,6 +16,7 @@ from peer.home.settings_file import save_settings
 from peer.rpc.host import Host, handles
 from peer.settings import peer_addresses
 from trimaran.client import Client
+from trimaran.home import primary_home
 from trimaran.reports import Limits
 from trimaran.settings import CLUSTER_KEYS, SETTINGS, ConfigEntry, find_setting
 
@@ -39,6 +40,11 @@ async def limits(host: Host, up_bytes_per_second: int | None, down_bytes_per_sec
     if changes := {key: str(rate) for key, rate in rates.items() if rate is not None}:
         await _change(host, changes)
     return host.settings.limits
+
+
+async def set_notifications(host: Host, enabled: bool) -> None:
+    """Turn desktop notifications on or off for all clusters of the home."""
+    await asyncio.to_thread(save_settings, primary_home(host.options.home_folder), notifications=enabled)
 
 
 async def _change(host: Host, changes: dict[str, str]) -> None:

@@ -1,0 +1,113 @@
+"""The RPC handler that downloads a version into the version cache.
+
+The cache is never served to other peers, so it may keep a version that was withdrawn. Staged files are served, so
+they reuse only the chunks of versions that the trackers still list.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from cluster.api import types as t
+from cluster.api.tasks import cancel_and_wait, finish_in_thread
+from peer.download.download import Download
+from peer.rpc import offline
+from peer.rpc.host import Count, Host, handles
+from peer.rpc.shares.versions import read_history
+from peer.storage.cache_builder import CacheBuilder, unmodified_files
+from peer.storage.index import ContentLocation, FileStatus
+from trimaran import reports as r
+from trimaran.rpc.cache import Cache
+from trimaran.version_cache import BUILDING, FILES, STAGING, StoredVersion, VersionCache
+
+PROGRESS_SECONDS: Final = 0.5
+LINK_SOURCES_MAX: Final = 8  # The most recently used versions in which unchanged files are looked for.
+
+
+@handles(Cache._fetch)
+async def fetch(host: Host, group: str, name: str, number: Count | None, on_progress: r.OnProgress) -> str:
+    engine, cache = await host.engine(), VersionCache(host.home.folder)
+    version = await engine.downloads.find_version(group, name, number)
+    if number is None and version.is_busy:  # Half-written versions are skipped, as mirrors skip them.
+        history = await read_history(host, group, name)
+        version = next((listed for listed in reversed(history) if not listed.is_busy), version)
+    directory = cache.version_directory(group, name, version.version, version.manifest_id)
+    if not await asyncio.to_thread(cache.use, directory):
+        async with engine.lock(("cache", group, name)):
+            if not await asyncio.to_thread(cache.use, directory):  # Another call may have added it meanwhile.
+                await _download(host, cache, version, directory, on_progress)
+    return str(directory / FILES)
+
+
+async def _download(
+    host: Host, cache: VersionCache, version: t.FileView, directory: Path, on_progress: r.OnProgress
+) -> None:
+    engine = await host.engine()
+    key, staging = engine.agent.credentials.require_group(version.group), directory.with_name(STAGING)
+    manifest = await engine.downloads.fetch_manifest(version, engine.timings.give_up_seconds)
+    cached = await asyncio.to_thread(cache.versions, directory.parent)
+    others = [other for other in cached if other.record.group_id == key.id][-LINK_SOURCES_MAX:]
+    builder = CacheBuilder(version, key.id, manifest, directory)
+    missing = await finish_in_thread(builder.begin, others)
+    # Versions that have expired since the last download make room for this one.
+    await _evict(host, cache)
+    try:
+        async with engine.downloads.open(key, version, staging, account="sync") as download:
+            reporting = asyncio.create_task(_report_progress(download, on_progress))
+            try:
+                await download.fetch_manifest()
+                download.reusable = await _reusable_files(host, version, others)
+                await download.fetch_files(missing, _leave_staged)
+            finally:
+                await cancel_and_wait(reporting)
+            assert download.staging is not None
+            await finish_in_thread(download.staging.sync)
+            await finish_in_thread(builder.finish, staging)
+    finally:
+        engine.store.stagings.pop(str(staging), None)
+        await engine.offers.refresh(key, version.file_id, is_thorough=True)
+    await _evict(host, cache)
+
+
+async def _leave_staged(_file_hashes: set[bytes]) -> None:
+    """Keep complete files in the staging folder, where an interrupted download finds them again."""
+
+
+async def _report_progress(download: Download, on_progress: r.OnProgress) -> None:
+    """Report progress until cancelled, and keep the download's directories from looking abandoned."""
+    while True:
+        on_progress(download.progress())
+        for name in (BUILDING, STAGING):
+            with suppress(OSError):
+                await asyncio.to_thread(os.utime, download.staging_path.with_name(name))
+        await asyncio.sleep(PROGRESS_SECONDS)
+
+
+async def _reusable_files(
+    host: Host, version: t.FileView, others: list[StoredVersion]
+) -> dict[bytes, list[ContentLocation]]:
+    if not others or await offline.is_outage_confirmed(host):
+        return {}
+    listed = {
+        (found.version, found.manifest_id) for found in await read_history(host, version.group, version.name)
+    }
+
+    def locate() -> dict[bytes, list[ContentLocation]]:
+        return {
+            file.file_hash: [ContentLocation(None, str(path), FileStatus.CHANGED, file.size_bytes)]
+            for other in others
+            if (other.record.version, other.record.manifest_id) in listed
+            for file, path in unmodified_files(other)
+        }
+
+    return await asyncio.to_thread(locate)
+
+
+async def _evict(host: Host, cache: VersionCache) -> None:
+    entries = await asyncio.to_thread(host.options.entries)
+    if budget_bytes := entries["cache_size"].parse():
+        await finish_in_thread(cache.evict, budget_bytes)

@@ -1,0 +1,63 @@
+"""Processes on one server load a real model while a new version arrives, and again without any tracker."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from deployment import TIMEOUT_SECONDS, Deployment, Device, write_files
+from test_checked_rollout import HERE, WEIGHTS, with_last_weight
+
+
+class Loader:
+    """A process that runs load_model.py."""
+
+    def __init__(self, server: Device, shared: str) -> None:
+        command = [sys.executable, str(HERE / "load_model.py"), shared]
+        self._process = subprocess.Popen(
+            command, env=server.cli.environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+        )
+
+    def directory(self) -> Path:
+        assert self._process.stdout is not None
+        return Path(self._process.stdout.readline().strip())
+
+    def last_weight(self) -> float:
+        output, _ = self._process.communicate("\n", TIMEOUT_SECONDS)
+        return float(output.splitlines()[-1])
+
+
+# CI covers the cache in tests/peer/download/test_version_cache.py.
+@pytest.mark.long
+def test_two_processes_load_a_real_model(deployment: Deployment, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delenv("SSL_CERT_FILE")  # The test suite disables the public CAs.
+    hub = pytest.importorskip("huggingface_hub")
+    config, weights = (
+        Path(hub.hf_hub_download("timm/resnet18.a1_in1k", name)).read_bytes()
+        for name in ("config.json", WEIGHTS)
+    )
+    ana, server = deployment.owner, deployment.add_server("server")
+    model = write_files(
+        ana.folder / "model", {"config.json": config, WEIGHTS: with_last_weight(weights, 0.25)}
+    )
+    ana.share(model)
+    quick, slow = Loader(server, "crew/model"), Loader(server, "crew/model")
+    first = slow.directory()
+    assert (quick.directory(), quick.last_weight()) == (first, 0.25)
+
+    ana.share(write_files(model, {WEIGHTS: with_last_weight(weights, 0.5)}))
+    updated = Loader(server, "crew/model")
+    assert (updated.directory() / "config.json").samefile(first / "config.json")
+    assert (slow.last_weight(), updated.last_weight()) == (0.25, 0.5)
+
+    server.stop()
+    ana.stop()
+    deployment.kill_tracker()
+    pinned = [Loader(server, f"crew/model@{number}") for number in (1, 2)]
+    assert [loader.last_weight() for loader in pinned] == [0.25, 0.5]
+    assert not (server.home / "control.sock").exists(), "a pinned version needs no daemon"
+    assert Loader(server, "crew/model").last_weight() == 0.5
+    assert server.cli.answer("cache", "clear") == []
+    assert len(server.cli.answer("cache", "clear", "--in-use")) == 2

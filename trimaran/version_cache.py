@@ -1,0 +1,172 @@
+"""The version cache of a home: one read-only directory for each version that `cached_path` has returned.
+
+    version-cache/lock
+    version-cache/SHARE/staging/             The files of an unfinished download.
+    version-cache/SHARE/N-MANIFEST/record    A `VersionRecord`.
+    version-cache/SHARE/N-MANIFEST/files/    The content. Unchanged files are hard links to those of other versions.
+
+SHARE is a hash of GROUP/NAME. Only the daemon adds a version, by renaming its complete and durable directory into
+place. Any process may look one up or remove one, without a daemon. The modification time of a version's directory is
+its last use. The lock makes checking that time and removing the version atomic.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import hashlib
+import os
+import shutil
+import time
+import uuid
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Final, NamedTuple
+
+import msgspec
+from msgspec import Struct
+
+from trimaran.reports import CachedVersion
+
+PROTECTED_SECONDS: Final = 86_400  # A version is never evicted this soon after a use.
+FILES: Final = "files"
+RECORD: Final = "record"
+STAGING: Final = "staging"
+BUILDING: Final = "building"  # A version's directory before it is complete.
+
+
+class CachedFile(Struct, frozen=True, array_like=True, gc=False):
+    """A file as it was written. If its size or time differs now, it was modified despite its mode."""
+
+    path: str
+    file_hash: bytes
+    executable: bool
+    size_bytes: int
+    mtime_ns: int
+    inode: int
+
+
+class VersionRecord(Struct, frozen=True):
+    group: str
+    group_id: int
+    name: str
+    version: int
+    manifest_id: str
+    size_bytes: int
+    chunked_hashes: list[
+        bytes
+    ]  # The files whose chunk lists the home keeps, so that later versions can reuse them.
+    encoded_files: bytes  # Few callers need `files`, so it is decoded separately.
+
+    def files(self) -> list[CachedFile]:
+        return msgspec.msgpack.decode(self.encoded_files, type=list[CachedFile])
+
+
+class StoredVersion(NamedTuple):
+    directory: Path
+    used_at: float  # Unix time.
+    record: VersionRecord
+
+    def report(self) -> CachedVersion:
+        return CachedVersion(
+            group=self.record.group,
+            name=self.record.name,
+            version=self.record.version,
+            path=str(self.directory / FILES),
+            size_bytes=self.record.size_bytes,
+            used_at=f"{datetime.fromtimestamp(self.used_at, UTC):%Y-%m-%dT%H:%M:%SZ}",
+        )
+
+
+class VersionCache:
+    """Finds and removes cached versions. All methods block, and may raise `OSError`."""
+
+    def __init__(self, home: Path) -> None:
+        self._root = home / "version-cache"
+
+    def share_directory(self, group: str, name: str) -> Path:
+        return self._root / hashlib.sha256(os.fsencode(f"{group}/{name}")).hexdigest()[:32]
+
+    def version_directory(self, group: str, name: str, number: int, manifest_id: str) -> Path:
+        return self.share_directory(group, name) / f"{number}-{manifest_id[:32]}"
+
+    def find(self, group: str, name: str, number: int | None) -> Path | None:
+        """Return the files of a cached version, or of the highest one if `number` is None, and mark it as used."""
+
+        def recency(record: Path) -> tuple[int, float]:
+            # A number occurs twice only if the group was deleted and created again.
+            return int(record.parent.name.partition("-")[0]), record.stat().st_mtime
+
+        with suppress(FileNotFoundError):
+            records = self.share_directory(group, name).glob(f"{number or '[0-9]*'}-*/{RECORD}")
+            if newest := max(records, key=recency, default=None):
+                return self.use(newest.parent)
+        return None
+
+    def use(self, directory: Path) -> Path | None:
+        """Mark a version's directory as used, and return its files, or None if it is not cached."""
+        # The cache may be missing, or read-only as in a container image.
+        with suppress(OSError), self._locked(fcntl.LOCK_SH):
+            os.utime(directory)
+        return directory / FILES if (directory / FILES).is_dir() else None
+
+    def versions(self, share: Path | None = None) -> list[StoredVersion]:
+        """Return all versions, or those in one share's directory, least recently used first."""
+        found = []
+        for path in self._root.glob(f"{share.name if share else '*'}/[0-9]*/{RECORD}"):
+            with suppress(FileNotFoundError, msgspec.DecodeError):
+                record = msgspec.msgpack.decode(path.read_bytes(), type=VersionRecord)
+                found.append(StoredVersion(path.parent, path.parent.stat().st_mtime, record))
+        return sorted(found, key=lambda version: version.used_at)
+
+    def evict(self, budget_bytes: int) -> None:
+        """Remove the least recently used versions until the others fit the budget, or are all protected."""
+        versions = self.versions()
+        if sum(version.record.size_bytes for version in versions) > budget_bytes:
+            links = Counter(
+                (file.inode, file.size_bytes) for version in versions for file in version.record.files()
+            )
+            for version in versions:
+                if sum(size_bytes for _, size_bytes in links) <= budget_bytes:
+                    break
+                if self._retire(version.directory, PROTECTED_SECONDS):
+                    links -= Counter((file.inode, file.size_bytes) for file in version.record.files())
+        for unfinished in (*self._root.glob(f"*/{STAGING}"), *self._root.glob(f"*/{BUILDING}")):
+            self._retire(unfinished, PROTECTED_SECONDS)
+        self._delete_retired()
+
+    def clear(self, *, in_use: bool) -> list[StoredVersion]:
+        """Remove the unprotected versions, or with `in_use` all of them, and return them."""
+        versions = self.versions()
+        for directory in list(self._root.glob("*/*")):
+            self._retire(directory, None if in_use else PROTECTED_SECONDS)
+        self._delete_retired()
+        return [version for version in versions if not version.directory.exists()]
+
+    def _retire(self, directory: Path, unused_seconds: float | None) -> bool:
+        """Rename a directory for deletion, unless it was used within `unused_seconds`. Return whether it is gone."""
+        with suppress(FileNotFoundError), self._locked(fcntl.LOCK_EX):
+            if unused_seconds is not None and time.time() - directory.stat().st_mtime < unused_seconds:
+                return False
+            directory.rename(directory.with_name(f"retired-{uuid.uuid4().hex}"))
+        return True
+
+    def _delete_retired(self) -> None:
+        for directory in list(self._root.glob("*/retired-*")):
+            remove_read_only(directory)
+
+    @contextmanager
+    def _locked(self, operation: int) -> Iterator[None]:
+        with (self._root / "lock").open("a+b") as lock:
+            fcntl.flock(lock, operation)
+            yield
+
+
+def remove_read_only(directory: Path) -> None:
+    """Delete a tree with read-only directories. It may be missing, or be deleted by another process meanwhile."""
+    with suppress(FileNotFoundError):
+        for parent, _, _ in os.walk(directory):
+            Path(parent).chmod(0o700)
+        shutil.rmtree(directory)
