@@ -64,7 +64,7 @@ export function shareStatus(file, { row, copy, start, problem, failure, missing 
       });
     }
     // A synced folder downloads and publishes by itself, so there is nothing to click.
-    if (row?.sync_state === "syncing") {
+    if (row?.sync_state === "syncing" || (isOld && row.sync_state === "up-to-date")) {
       return { tone: "moving", text: "Syncing…", isHere: true };
     }
     // The panel of synced folders has the reason.
