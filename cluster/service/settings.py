@@ -32,7 +32,7 @@ class ServiceSettings(FrozenStruct):
 
     cluster_id: str
     data_dir: Path  # the node's signing keys are in `data_dir / "signing"`
-    version: str = "0.2.0"
+    version: str = "1.0.0"
 
     # Deadlines. Longer than an election, but shorter than the client's timeout.
     propose_seconds: float = 5.0  # timeout for a write; after it, the outcome is unknown

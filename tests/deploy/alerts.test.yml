@@ -143,7 +143,7 @@ tests:
       - {series: 'trimaran_snapshot_saved_timestamp_seconds{job="trimaran",instance="n1"}', values: '-200000x310'}
       - {series: 'trimaran_snapshot_saved_timestamp_seconds{job="trimaran",instance="n2"}', values: '-140000x310'}
       - {series: 'trimaran_build_info{job="trimaran",instance="n1",node="n1",version="0.1.0"}', values: '1x310'}
-      - {series: 'trimaran_build_info{job="trimaran",instance="n2",node="n2",version="0.2.0"}', values: '1x310'}
+      - {series: 'trimaran_build_info{job="trimaran",instance="n2",node="n2",version="1.0.0"}', values: '1x310'}
     alert_rule_test:
       - eval_time: 4h
         alertname: TrimaranCertificateExpiring
@@ -174,7 +174,7 @@ tests:
       - {series: 'trimaran_state_digest{job="trimaran",instance="n2"}', values: '8x90'}
       - {series: 'trimaran_state_digest_revision{job="trimaran",instance="n1"}', values: '50x90'}
       - {series: 'trimaran_state_digest_revision{job="trimaran",instance="n2"}', values: '40x40 50x50'}
-      - {series: 'trimaran_build_info{job="trimaran",instance="n1",node="n1",version="0.2.0"}', values: '1x90'}
+      - {series: 'trimaran_build_info{job="trimaran",instance="n1",node="n1",version="1.0.0"}', values: '1x90'}
     alert_rule_test:
       - {eval_time: 30m, alertname: TrimaranStatesDiffer, exp_alerts: []}
       - eval_time: 80m
