@@ -2,9 +2,10 @@
 
 This module does no I/O, but sorting a large folder takes a second, so call it in a thread.
 
-One leaf can imply 63 parent folders, and their paths together can be far larger than the manifest. A listing
-therefore holds four-byte rows instead of paths. A row is `leaf_number * _LENGTHS + length`, and stands for the
-first `length` characters of that leaf's path. Row 0 is the root.
+A manifest stores only *leaves*: files, links and empty folders. One leaf can imply 63 parent folders, and
+their paths together can be far larger than the manifest. A listing therefore holds four-byte rows instead of
+paths. A row is `leaf_number * _LENGTHS + length`, and stands for the first `length` characters of that leaf's
+path. Row 0 is the root. A negative row means that the path is missing or loops.
 
 Manifests are immutable, so a cached listing is never stale. Rows are stored as signed 32-bit integers, so
 `FILES_MAX * _LENGTHS` must stay below 2**31.

@@ -1,4 +1,8 @@
-"""Read-only reports on a group's redundancy: its replicas, its files at risk, and its removed files."""
+"""Read-only reports on a group's redundancy: its replicas, its files at risk, and its removed files.
+
+A file is *at risk* if at most one device that counts has its current version. A version is *weak* if online
+replicas store it on fewer than two devices. `CopyCounter` decides which devices count.
+"""
 
 from __future__ import annotations
 

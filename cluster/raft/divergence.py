@@ -4,9 +4,11 @@ Raft assumes that the state machine is deterministic. A bug can break this assum
 exception on one node only, or succeed when an upgraded node replays it. See "Internal errors" in
 docs/concepts/raft.md.
 
-An error record (`internal_errors`) is the number of failed commands, and a checksum of them. Nodes with the same
-record at the same log index have the same state. Nodes exchange their records in `ErrorReport` messages, but send
-none until a command has failed. A diverged node's log is intact, so it continues to vote and to acknowledge entries.
+An error record (`internal_errors`) is the number of failed commands, and a checksum of them. Nodes with the
+same record at the same log index have the same state. Nodes exchange their records in `ErrorReport` messages,
+but send none until a command has failed. A node has *diverged* if its state differs from the majority's. It
+stops applying entries and serving requests until it has loaded the leader's snapshot. Its log is intact, so
+it continues to vote and to acknowledge entries.
 """
 
 from __future__ import annotations

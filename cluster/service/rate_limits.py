@@ -6,7 +6,7 @@ share.
 
 All state is in memory and local to one node. Use these classes only on the event loop.
 
-The cost of a read is measured in rows.
+The cost of a read is measured in *rows*. One row is about the work of listing one share.
 """
 
 from __future__ import annotations

@@ -1,7 +1,10 @@
 """Downloads versions into a replica, within its quota.
 
 The versions of a share have most of their files in common, so downloading all of them at once would fetch
-those files many times. A share therefore has lanes, which are per author so that nobody can delay the others.
+those files many times. A share therefore has *lanes*, each with one download at a time and its own staging
+directory. Every author has one lane for the current version and one for earlier versions, so that nobody can
+delay the versions of others. While a newer version waits for its lane, an *express* job fetches its small
+files.
 """
 
 from __future__ import annotations

@@ -1,5 +1,8 @@
 """Derives a send link's CA key, token signing key and rendezvous keys from its secret, with HKDF-SHA256 (RFC 5869).
 
+A *rendezvous key* is the name under which the peers of a link find each other in the DHT or the LAN. It
+changes daily.
+
 Every holder of the link derives the same keys, and issues its own certificate and tokens. A peer without the link has
 no valid certificate, and fails the TLS handshake.
 

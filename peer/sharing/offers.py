@@ -1,7 +1,8 @@
 """Derives what this peer offers to other peers: the versions that it holds and that the trackers still list.
 
-A held version is offered with the pieces that the store has anywhere in its group: in working copies, the trash or
-a replica. After a measurement, `_sync_swarm` makes the swarm and the announcements agree with the result.
+A held version is offered with the pieces that the store has anywhere in its group: in working copies, the
+trash or a replica. A *measurement* looks up those pieces in the index. `_sync_swarm` then makes the swarm and
+the announcements agree with the result.
 
 When a held version leaves its share's history, serving stops at once. In the background, the files that only
 this version had are marked `WITHDRAWN` in the index, so that they are neither served nor reused for another

@@ -1,7 +1,8 @@
 """A two-tier (memory and disk) cache of chunks that were fetched for streaming reads.
 
-A segment enters memory first, and a background thread writes it to a `ChunkStore`, so a slow or full disk never
-blocks a reader. The memory tier evicts in FIFO order and the disk tier in LRU order.
+The chunks of one response form a *segment*, the unit of eviction. A segment enters memory first, and a
+background thread writes it to a `ChunkStore`, so a slow or full disk never blocks a reader. The memory tier
+evicts in FIFO order and the disk tier in LRU order.
 """
 
 from __future__ import annotations

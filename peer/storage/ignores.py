@@ -1,4 +1,8 @@
-"""Applies ignore files, recognizes virtual environments and caches, and records withheld paths. Blocks."""
+"""Applies ignore files, recognizes virtual environments and caches, and records withheld paths. Blocks.
+
+Members can change these rules, because they are files in the folder. A path that such a change stops ignoring
+is *withheld*: it is listed in the metadata directory, and is not published until the user agrees.
+"""
 
 from __future__ import annotations
 

@@ -1,5 +1,7 @@
 """Flash-crowd protection: the publisher sends each part once, then briefly defers other requests for that part.
 
+A *part* is what a peer requests: a piece, the manifest or the chunk lists.
+
 The delay lets the first receiver forward the part. Without it, all devices would fetch a small change from
 the publisher before they discover each other. The piece server calls `HeadStart.may_send` for each part.
 

@@ -4,6 +4,8 @@
 limits keep a flash crowd from forming a full mesh, or from piling onto the peers that arrived first.
 
 A ban here applies only to this download. A report goes to the trackers, which may hide the peer from the swarm.
+
+A peer is *listed* while a tracker or peer exchange (PEX) reports it, and *unverified* while only PEX does.
 """
 
 from __future__ import annotations

@@ -7,7 +7,8 @@ This module dispatches events and handles failures:
   the data is not, and the piece is fetched elsewhere.
 - While the trackers are unreachable, the download continues with the known peers.
 
-Times are monotonic seconds. `picker.order` is set only for a streaming read.
+Times are monotonic seconds. `picker.order` is set only for a *streaming read*: a download that wants only the
+pieces that a reader asks for, and never finishes.
 """
 
 from __future__ import annotations

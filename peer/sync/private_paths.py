@@ -1,7 +1,8 @@
 """Keeps changes from the group from exposing the private local entries of a synced folder.
 
-Whether an entry is private depends on its path, and other members choose paths too. The rule is therefore: a change
-from the group never renames, adopts or redirects a private entry so that it becomes publishable.
+An entry is *private* if it looks secret, is ignored or is excluded. That depends on its path, and other
+members choose paths too. The rule is therefore: a change from the group never renames, adopts or redirects a
+private entry so that it becomes publishable.
 
 Paths are those of the index, so they start with the working copy's own name. Functions that read the disk block.
 """

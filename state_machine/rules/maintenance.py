@@ -1,8 +1,8 @@
 """Maintenance rules: pruning expired rows, recording a new CA, and raising the cluster version.
 
 Pruning is irreversible and trusts the leader's wall clock. `is_clock_new` means that this clock has recently
-jumped or the node has recently started, so only what is urgent is pruned. The tables are split into hash
-partitions, which bounds the work of one command.
+jumped or the node has recently started, so only what is urgent is pruned. The tables are split by the hash of
+their keys into *partitions*. One `Prune` command scans only some of them, which bounds its work.
 """
 
 from __future__ import annotations

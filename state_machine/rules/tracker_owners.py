@@ -1,8 +1,12 @@
 """Rules for self-hosted clusters: which users own the trackers, and who may invite new users.
 
-A tracker that `trimaran start` or `trimaran join` created belongs to the user of that device. In a cluster that
-`trimaran tracker init` created, the first user counts as the founder. In a cluster without owners, every group
-invite can create accounts.
+A tracker that `trimaran start` or `trimaran join` created belongs to the user of that device. The *founder*
+is the owner of the tracker that created the cluster. In a cluster that `trimaran tracker init` created, the
+first user counts as the founder.
+
+A cluster with tracker owners is *closed*, unless an operator has opened registration. A group invite then
+creates accounts only if it comes from a tracker owner, or from an admin whom such an owner has appointed. In
+a cluster without owners, every group invite can create accounts.
 """
 
 from __future__ import annotations

@@ -13,6 +13,7 @@ from trimaran.errors import Exit
 from trimaran.rpc.method import RpcNamespace
 
 ROOT = Path(__file__).parents[2]
+GLOSSARY_ENTRIES_MAX = 45
 
 
 def test_cli_reference_is_generated_from_the_code() -> None:
@@ -37,6 +38,12 @@ def test_every_exit_code_is_documented() -> None:
     assert {int(code) for code in re.findall(r"^\| (\d+) \|", page, re.MULTILINE)} == {
         int(exit_code) for exit_code in Exit
     }
+
+
+def test_glossary_stays_short() -> None:
+    page = (ROOT / "docs" / "glossary.md").read_text(encoding="utf-8")
+    _header, _separator, *entries = (line for line in page.splitlines() if line.startswith("|"))
+    assert len(entries) <= GLOSSARY_ENTRIES_MAX, "define a term that one module owns in its docstring"
 
 
 def _pages() -> list[Path]:

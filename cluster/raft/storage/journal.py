@@ -4,6 +4,9 @@
 passes every change to a `JournalWriter`, which appends the change to a write-ahead log. Changes are not
 durable when a method returns: call `flush`, and wait with `when_synced`. The first entry anchors the
 AppendEntries consistency check, and stays until compaction or a reset replaces it.
+
+An *index* is an entry's number in the Raft log, and an *offset* is its zero-based subscript in the in-memory
+list. Neither is a position, which numbers the records of the write-ahead log.
 """
 
 from __future__ import annotations

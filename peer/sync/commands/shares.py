@@ -2,6 +2,9 @@
 
 `share` attaches a `ShareRequest` to a working copy, and waits for the reconciler to run it. If no tracker
 responds, the request is queued, and the command returns.
+
+A *queued share* publishes what is at the path when a tracker is back. If it is rejected, it stays listed with
+its error until the name is shared or unshared.
 """
 
 from __future__ import annotations

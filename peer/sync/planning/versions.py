@@ -1,9 +1,12 @@
 """Chooses the version that a working copy builds on, from the share's history.
 
-A version is *listed* while it is in the trackers' history, *held* if this device has and offers its manifest, and
-*lost* if a restore of the trackers has dropped it. Lineages are sets, so each version is included in the base and has
-nothing new, includes the base and can replace it, or has diverged from it. Only a two-way folder merges in the last
-case. The other modes follow the head, and wait if it lacks their base.
+A version is *listed* while it is in the trackers' history, *held* if this device has and offers its manifest,
+and *lost* if a restore or a rollback of the trackers has dropped it. A held version may lack some of its
+files.
+
+Lineages are sets, so each version is included in the base and has nothing new, includes the base and can
+replace it, or has diverged from it. Only a two-way folder merges in the last case. The other modes follow the
+head, and wait if it lacks their base.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
 """Gives a spooled file its share's name after it has been published.
 
-Until then it has a free name (see `trimaran.spool`), so a rejected or queued share touches no other file.
+A *spooled* file holds the input of `share -`, or a file that was dropped on the web UI. Until it is
+published, it has a free name (see `trimaran.spool`), so a rejected or queued share touches no other file.
 """
 
 from __future__ import annotations

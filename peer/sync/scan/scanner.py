@@ -1,6 +1,9 @@
 """Schedules the scans of working copies: partial scans after file system events, and periodic full scans.
 
 A scan holds the working copy's lock, so it never sees a half-applied update. Its result is in `LiveCopy.local`.
+
+A working copy is *watched* if its last full scan began after reliable file system events had started. Its
+observation then stays current without another walk of the tree.
 """
 
 from __future__ import annotations

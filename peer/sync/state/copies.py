@@ -1,6 +1,8 @@
 """The registry of this device's synced folders and working copies, with the run-time state of each.
 
 A working copy belongs to a synced folder by its path and name; see `LiveCopy.synced_folder`.
+
+A working copy is *dirty* if the reconciler must plan it again.
 """
 
 from __future__ import annotations

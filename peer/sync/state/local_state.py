@@ -1,4 +1,8 @@
-"""The results of scanning a working copy, and which of its changes have settled."""
+"""The results of scanning a working copy, and which of its changes have settled.
+
+A change has *settled* when its file has looked the same for `Timings.settle_seconds`. Until then the path is
+*busy*, and is published only after the folder's busy timeout.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Sums up the paths that the guards hold as one question for each guard."""
+"""Sums up the paths that the guards hold as one question for each guard.
+
+A *question* covers the paths that one guard holds in a synced folder until the user answers.
+"""
 
 from __future__ import annotations
 

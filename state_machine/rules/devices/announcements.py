@@ -1,5 +1,8 @@
 """Rules for announcements, in which a peer reports its addresses and the versions that it has.
 
+A *fact* (`SwarmUpdate`) is the part of an announcement that concerns one version. It states the current
+condition rather than a difference, so repeating it is safe.
+
 `plan_announcement` is read-only, and returns the response and the changes. `announce_peers` applies the
 changes. A node also calls `plan_announcement` before it proposes a command, because an announcement without
 changes needs no log entry. Most of the logic enforces the quotas on swarm entries. The node that proposes an

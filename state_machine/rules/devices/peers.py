@@ -1,5 +1,7 @@
 """Rules for peers and their leases.
 
+A peer is *bound* to a user or an access key while it has a row in the replicated state.
+
 A lease is stored as a renewal counter: the revision of the latest renewal. Revisions only increase, so a
 value never repeats, even across leases. `ExpirePeers` carries the value that the leader saw, like a
 compare-and-swap, and therefore cannot expire a lease that was renewed in the meantime.
