@@ -63,7 +63,7 @@ class TorrentResult(FrozenStruct):
 class Discovery(FrozenStruct):
     """The peer discovery mechanisms that a send link uses in addition to its addresses."""
 
-    lan: bool = False  # Search the local network. Requires the extra `lan`.
+    lan: bool = False  # Search the local network with multicast DNS.
     dht: bool = False  # Search the public BitTorrent DHT (BEP 5).
     dht_nodes: Sequence[str] = ()  # Bootstrap nodes as HOST:PORT. Empty selects the default ones.
 
