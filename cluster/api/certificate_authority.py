@@ -136,6 +136,7 @@ class PeerAuthority(CertificateAuthority):
 def root_certificate(
     common_name: str, key: ec.EllipticCurvePrivateKey, begin: datetime, end: datetime
 ) -> x509.Certificate:
+    """Return a self-signed root CA certificate that is valid from `begin` to `end`."""
     builder = _builder(common_name, certificates.x509_name(common_name), key.public_key(), begin, end)
     builder = builder.add_extension(x509.BasicConstraints(ca=True, path_length=1), critical=True)
     builder = builder.add_extension(_key_usage(is_authority=True), critical=True)

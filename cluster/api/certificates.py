@@ -42,6 +42,7 @@ class SSLInfo(Protocol):
 
 
 def new_key() -> ec.EllipticCurvePrivateKey:
+    """Create an EC key on the curve P-256."""
     return ec.generate_private_key(ec.SECP256R1())
 
 
@@ -89,6 +90,7 @@ def load_or_make_key(path: Path) -> ec.EllipticCurvePrivateKey:
 
 
 def spki(public_key: PublicKeyTypes) -> bytes:
+    """Return the key's SubjectPublicKeyInfo in DER."""
     return public_key.public_bytes(
         serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo
     )

@@ -57,7 +57,8 @@ def create_file(path: Path, mode: int = 0o600) -> BinaryIO:
 def write_durably(path: Path, data: bytes, *, mode: int = 0o644) -> None:
     """Create or replace a file atomically: after a crash it has either the old or the new content.
 
-    `mode` gives the file's permissions. Raises OSError.
+    The data is written to a temporary file with the permissions `mode`, synced, and renamed. Missing parent
+    directories are created. Raises OSError.
     """
     new_directories = [directory for directory in path.parents if not directory.exists()]
     path.parent.mkdir(parents=True, exist_ok=True)

@@ -11,6 +11,9 @@
 base64url-encoded, so that chat programs do not turn parts of the link into hyperlinks.
 
 `SECRET` is 128 random bits. `PIN` is the first 128 bits of the SHA-256 of the cluster CA's public key.
+
+The trackers never store the secret itself. A new device uses the pin to authenticate the cluster before it
+sends the secret.
 """
 
 from __future__ import annotations

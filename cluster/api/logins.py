@@ -6,6 +6,9 @@ contains two signatures of that key:
 
 - one by the peer key, which proves the peer id;
 - optionally one by a key that is derived from an access key, which proves that the device once had its secret.
+
+Python's `ssl` rejects client certificates from unknown issuers, which is why all devices use `PUBLIC_CA`. A
+server learns nothing from a device's handshake that another server accepts.
 """
 
 from __future__ import annotations

@@ -32,5 +32,7 @@ def redact_secrets(text: str) -> str:
 
 
 class SafeFormatter(logging.Formatter):
+    """A log formatter that redacts secrets, including those in tracebacks."""
+
     def format(self, record: logging.LogRecord) -> str:
         return redact_secrets(super().format(record))

@@ -41,6 +41,7 @@ def host_and_port(address: str) -> tuple[str, int]:
 
 
 def join_host_port(host: str, port: int) -> str:
+    """Return `HOST:PORT`, with brackets around an IPv6 address."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 

@@ -39,6 +39,7 @@ _SLOW_GC_FACTOR: Final = 1000
 
 
 def run(main: Coroutine[Any, Any, T]) -> T:
+    """Run a coroutine as `asyncio.run` does, but in a `FairEventLoop`."""
     with asyncio.Runner(loop_factory=FairEventLoop) as runner:
         return runner.run(main)
 
@@ -71,6 +72,7 @@ class FairEventLoop(asyncio.SelectorEventLoop):
         self._connections: WeakKeyDictionary[asyncio.BaseTransport, _Connection] = WeakKeyDictionary()
 
     def _process_events(self, events: list[tuple[SelectorKey, int]]) -> None:
+        """Schedule the reads of transports by network, and leave all other events to the base class."""
         reads: dict[_Network, list[tuple[_Connection, asyncio.Handle]]] = {}
         other_events = []
         for key, mask in events:

@@ -13,6 +13,7 @@ SERVER_ERROR_SECONDS: Final = 10.0  # The minimum interval between two logged er
 
 
 def server_log(name: str) -> logging.Logger:
+    """Return a rate-limited logger for one aiohttp server. The logger never quotes a request."""
     logger = logging.getLogger(f"{name}.requests")
     logger.filters[:] = [_OwnErrorsOnly()]
     return logger

@@ -10,6 +10,8 @@ from cluster.api.network.acceptor import Acceptor
 
 
 class AcceptorSite(web.BaseSite):
+    """Runs `acceptor` on a listening socket, and closes that socket when it stops."""
+
     def __init__(
         self, runner: web.ServerRunner | web.AppRunner, listener: socket.socket, acceptor: Acceptor
     ) -> None:

@@ -41,6 +41,8 @@ class _Account:
 
 
 class TimeSlices:
+    """Drives coroutines step by step, and delays the steps of callers that have used up their time slice."""
+
     def __init__(self, clock: Callable[[], float] = time.perf_counter) -> None:
         self._clock = clock
         self._slice_seconds = SLICE_SECONDS
