@@ -34,6 +34,8 @@ PEER_SECONDS_MAX: Final = 12.0
 
 
 class TrackerUrls(msgspec.Struct, frozen=True):
+    """The request and response body at `TRACKERS_PATH`."""
+
     trackers: Annotated[list[str], msgspec.Meta(max_length=URLS_MAX)]
     handover: str = ""  # In a node's update, as in its status.
 

@@ -1,4 +1,9 @@
-"""The operator's side of a rotation of the cluster's certificate authority (CA)."""
+"""The operator's side of a rotation of the cluster's certificate authority (CA).
+
+A node has the CA's private key, so the CA must be replaced after a node's disk was lost or stolen. The new
+key passes through the operator's client, and never through the Raft log, because snapshots would then contain
+it.
+"""
 
 from __future__ import annotations
 

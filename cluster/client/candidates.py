@@ -52,6 +52,7 @@ class Candidate:
         return open_until, is_stale, self.tiebreak
 
     def is_open(self, now: float) -> bool:
+        """Return whether the circuit is open, which means that the tracker failed recently."""
         return now < self.open_until
 
 
@@ -86,6 +87,7 @@ class Candidates:
         return backoff_seconds(round_number, first_round, CONNECT_TIMEOUT_SECONDS_MAX)
 
     def round_pause_seconds(self, failed_rounds: int) -> float:
+        """Return how long to wait before trying all trackers again."""
         return backoff_seconds(failed_rounds, ROUND_SECONDS, ROUND_SECONDS_MAX, self._jitter)
 
     def urls(self) -> list[str]:
@@ -118,10 +120,12 @@ class Candidates:
             self.shuffle()  # Assigns a tiebreak to the new trackers only.
 
     def ranked(self, now: float) -> list[str]:
+        """Return all tracker URLs in the order in which to try them."""
         ranked = sorted(self._by_url.values(), key=lambda candidate: candidate.rank(now))
         return [candidate.url for candidate in ranked]
 
     def record_success(self, url: str) -> None:
+        """Record a success, which closes the tracker's circuit."""
         if (candidate := self._by_url.get(url)) is not None:
             candidate.failures = 0
             candidate.open_until = float("-inf")

@@ -81,6 +81,7 @@ class _Call:
 
     @property
     def is_over(self) -> bool:
+        """Whether the call must stop retrying."""
         if self.rejection is not None:
             return True
         if self.is_indefinite and self.request.route.retry == "never":
@@ -94,6 +95,8 @@ class _Call:
 
 @dataclass(eq=False)
 class Failover:
+    """Sends requests to the cluster, retrying and hedging across trackers until a deadline."""
+
     _exchange: Exchange
     _candidates: Candidates
     _clock: Callable[[], float]
@@ -243,6 +246,7 @@ def _error(call: _Call) -> TrackerError:
 
 
 def _join_reasons(messages: dict[str, str]) -> str:
+    """Join the failure messages of a call, which are keyed by tracker URL."""
     return "; ".join(f"{url}: {text.removesuffix('.')}" for url, text in messages.items()) or "timed out"
 
 

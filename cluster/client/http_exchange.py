@@ -264,6 +264,7 @@ def _classify_response(request: Request, response: aiohttp.ClientResponse, body:
 
 
 def _parse_problem(response: aiohttp.ClientResponse, body: bytes) -> Problem | None:
+    """Return the problem document in a response, or None if there is no valid one."""
     if response.content_type != "application/problem+json":
         return None
     try:

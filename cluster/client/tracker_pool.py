@@ -199,6 +199,7 @@ class TrackerPool:
         return response
 
     async def update_from_status(self, response: StatusResponse) -> None:
+        """Update the known nodes and the trusted CA from an authenticated status response."""
         self._next_discovery_at = self._clock() + LEARN_SECONDS
         self.candidates.node_count = len(response.nodes)
         self._set_discovered([*response.addresses, *(node.address for node in response.nodes)])

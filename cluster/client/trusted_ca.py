@@ -78,6 +78,7 @@ class TrustedCa(ssl.SSLContext):
         self._load()
 
     def _load(self) -> None:
+        """Build the inner context from the CA file, or from the system's CAs if `ca` is None."""
         inner = certificates.tracker_context(self._ca, self._client_certificate)
         trusted = inner.get_ca_certs(binary_form=True) if self._ca is not None else []
         names = [x509.load_der_x509_certificate(der).subject for der in trusted]

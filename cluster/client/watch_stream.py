@@ -215,7 +215,10 @@ class WatchStream:
     async def _read(
         self, url: str, response: aiohttp.ClientResponse
     ) -> AsyncIterator[WatchMessage | Heartbeat]:
-        """Yield the heartbeats and new messages of a response, until it ends or falls silent."""
+        """Yield the heartbeats and new messages of a response, until it ends or falls silent.
+
+        This advances `_revision`, from which `messages` resumes, and sets `_has_heartbeat`.
+        """
         parser = EventStreamParser()
         deadline = self._clock() + self._silence_seconds
         while True:
@@ -265,6 +268,7 @@ def _parse_message(data: str) -> WatchMessage:
 
 
 def _error_for(result: Rejected | Failed) -> Exception:
+    """Return `HistoryGone` for 410, `ApiProblem` for other client errors, and `_StreamEndedError` to fail over."""
     if isinstance(result, Failed):
         return _StreamEndedError(result.message)
     return HistoryGone(result.problem) if result.problem.status == 410 else ApiProblem(result.problem)
