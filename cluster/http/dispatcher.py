@@ -7,6 +7,14 @@ A command without a handler is proposed to the Raft log unchanged.
 
 Errors are sent as problem details (RFC 9457). An unexpected exception is logged, and the client gets only a
 generic `internal` problem.
+
+A request passes through these methods, each of which calls the next:
+
+- `handle` finds the route, and converts errors to problems.
+- `_serve` authenticates and rate-limits the caller.
+- `_read_and_run` decodes the request.
+- `_run` takes a slot, and afterwards sends the response.
+- `_call_handler` checks the permissions, and calls the handler.
 """
 
 from __future__ import annotations
@@ -166,6 +174,7 @@ class Dispatcher:
         return response
 
     async def _serve(self, request: Request, connection_owner: str) -> web.StreamResponse:
+        """Check the caller, and then run the rest of the request in that caller's time slices."""
         try:
             await self._time_slices.run(connection_owner, self._check_caller(request))
             # Watches get separate time slices, so that a flood of requests with a leaked key cannot delay
@@ -482,6 +491,7 @@ def decode_body(data: bytes, body: type) -> Any:
 
 
 def _invalid(error: msgspec.ValidationError) -> ProblemError:
+    """Convert a msgspec validation error to a problem with a readable message and the field's path."""
     message = str(error)[:_ERROR_CHARS_MAX]
     path = _FIELD_PATH.search(message)
     name = _FIELD_NAME.search(message)

@@ -1,4 +1,8 @@
-"""The `@handler` registry, which maps routes to handler functions, and the default handler for commands."""
+"""The `@handler` registry, which maps routes to handler functions, and the default handler for commands.
+
+Every handler has the signature `(service, request, operation)`. A handler is registered only once its module
+has been imported.
+"""
 
 from __future__ import annotations
 
@@ -35,6 +39,7 @@ def handler(function: _Handler) -> _Handler:
 
 
 async def execute_command(service: Service, request: Request, command: Any) -> Any:
+    """Propose a command unchanged, and convert its result to the route's response type."""
     # `writes` means that the request has an Idempotency-Key. Other commands must be safe to repeat.
     write = service.write if request.route.writes else service.write_for
     outcome = await write(request, command)

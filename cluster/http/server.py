@@ -84,6 +84,8 @@ def _handshakes_max(settings: ServiceSettings) -> int:
 
 
 class LimitedSite(AcceptorSite):
+    """An aiohttp site on an existing listening socket, with limits on concurrent handshakes and their rate."""
+
     def __init__(
         self,
         runner: web.ServerRunner,
@@ -113,6 +115,8 @@ class LimitedSite(AcceptorSite):
 
 
 class _Server(web.Server):
+    """Limits the number of connections, and closes those that never send a request."""
+
     def __init__(self, service: Service, **settings: Any) -> None:
         super().__init__(self._handle, **settings)
         self._service = service
@@ -148,6 +152,7 @@ class _Server(web.Server):
         return await self._dispatcher.handle(http_request, owner)
 
     def _on_authenticated(self, request: Request) -> None:
+        """Move a connection to the pool of user slots. The dispatcher calls this after authentication."""
         connection = request.http_request.protocol
         if self._unauthenticated.release(connection):
             if request.user:  # An operator has no login.

@@ -45,6 +45,10 @@ async def next_ca(service: Service, request: Request, _: t.NextCa) -> t.CaKeyRes
 
 @handler
 async def use_ca(service: Service, request: Request, args: t.UseCa) -> t.Done:
+    """Switch this node to the new CA.
+
+    Publishing the CA also revokes all invites, except that a planned rotation keeps the access keys.
+    """
     with _rotation(service) as rotation:
         await rotation.use_ca(args.key_pem, publish=args.publish)
     if args.publish:
@@ -56,6 +60,7 @@ async def use_ca(service: Service, request: Request, args: t.UseCa) -> t.Done:
 
 @contextmanager
 def _rotation(service: Service) -> Iterator[CaRotation]:
+    """Yield the node's `CaRotation`, and convert an `OSError` to `ProblemError`."""
     try:
         yield service.ca_rotation
     except OSError as error:

@@ -80,6 +80,7 @@ async def show_ca(service: Service, request: Request, _: t.ShowCa) -> web.Respon
 
 
 async def _change_membership(change: Awaitable[object]) -> None:
+    """Await a membership change or leadership transfer, and convert its errors to `ProblemError`."""
     try:
         await change
     except MembershipUnknownError as error:

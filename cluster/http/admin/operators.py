@@ -161,6 +161,7 @@ async def create_operator(service: Service, request: Request, args: t.CreateOper
 
 @handler
 async def list_operators(service: Service, request: Request, _: t.ListOperators) -> t.OperatorsResponse:
+    """List all operators, including revoked ones."""
     return t.OperatorsResponse(
         operators=[
             t.OperatorView(
@@ -178,6 +179,7 @@ async def list_operators(service: Service, request: Request, _: t.ListOperators)
 
 @handler
 async def operators_log(service: Service, request: Request, args: t.OperatorsLog) -> t.OperatorsLogResponse:
+    """Return one page of the latest `limit` audit log entries, newest first."""
     entries, cursor = paginate(
         service,
         request,

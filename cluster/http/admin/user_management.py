@@ -25,6 +25,7 @@ from trimaran.structs import convert_struct
 
 @handler
 async def reset_password(service: Service, request: Request, args: t.ResetPassword) -> t.Done:
+    """Set a user's password without requiring the current one, and revoke all logins of the user."""
     user = args.user
     password_hash = await service.passwords.hash(
         args.new_password, owner=request.owner, user=user, request_id=request.request_id

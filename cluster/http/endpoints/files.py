@@ -1,3 +1,9 @@
+"""HTTP handlers that list and show the files of a group and their versions.
+
+Before a read handler runs, the dispatcher has made the local state as fresh as the request requires, and has
+checked the role that the route declares.
+"""
+
 from __future__ import annotations
 
 from msgspec.structs import replace

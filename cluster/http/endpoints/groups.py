@@ -45,6 +45,7 @@ async def list_groups(
 async def show_group(
     service: Service, request: Request, args: t.ShowGroup | t.ListMembers
 ) -> t.GroupResponse:
+    """Show a group. A non-member sees only its name, its owner and the number of members."""
     state = service.state
     group = queries.show_group(state, args.group, request.user)
     if group is None or not may_see_group(state, request.user, args.group):
@@ -90,6 +91,7 @@ def _members_page(service: Service, request: Request) -> tuple[list[t.MemberView
 async def list_join_requests(
     service: Service, request: Request, args: t.ListJoinRequests
 ) -> t.JoinRequestsResponse:
+    """Return one page of the pending join requests, oldest first."""
     requests, cursor = paginate(
         service,
         request,
@@ -106,6 +108,7 @@ async def list_join_requests(
 
 @handler
 async def group_log(service: Service, request: Request, args: t.GroupLog) -> t.AuditLogResponse:
+    """Return one page of the group's audit log, oldest first."""
     rows = keyed_log(queries.group_log(service.state, args.group))
     entries, cursor = paginate(
         service,

@@ -29,11 +29,13 @@ from state_machine import queries
 
 @handler
 async def health(service: Service, request: Request, _: t.Health) -> web.Response:
+    """Respond as long as the process runs, even without a quorum."""
     return web.Response(text="ok\n")
 
 
 @handler
 async def ready(service: Service, request: Request, _: t.Ready) -> web.Response:
+    """Respond with 200 if the node can serve all requests, and otherwise with 503 and the reason."""
     reason = service.unready_reason()
     return web.Response(text=f"{reason or 'ready'}\n", status=503 if reason else 200)
 
@@ -160,6 +162,7 @@ def _operating_metrics(service: Service) -> Iterable[Metric]:
 
 
 def _failure_tolerance(status: ConsensusStatus) -> int:
+    """Return how many more voters can fail before the cluster loses its quorum."""
     voters = [node for node in status.nodes if node.role is not Role.LEARNER]
     working = sum(node.is_working for node in voters)
     return max(0, working - (len(voters) // 2 + 1)) if status.quorum else 0

@@ -81,6 +81,9 @@ async def create_cluster_invite(
 
 @handler
 async def recover_user(service: Service, request: Request, args: t.RecoverUser) -> t.InviteResponse:
+    """Revoke the credentials of an account or of one device, as an operator, and create a device invite for
+    its user.
+    """
     now_ms = service.wall_ms()
     expires_ms = expiry_ms(DeviceGrant(args.user), now_ms, args.valid_seconds)
     command = c.RecoverUser(
@@ -98,6 +101,7 @@ async def recover_user(service: Service, request: Request, args: t.RecoverUser) 
 async def list_invites(
     service: Service, request: Request, args: t.ListInvites | t.ListClusterInvites
 ) -> t.InvitesResponse:
+    """Return one page of the invites of one type that the caller manages, oldest first."""
     group = args.group if isinstance(args, t.ListInvites) else ""
     if group and request.query.consistency == "stale":
         # The dispatcher skips its barrier for a stale read, but the caller's role must be up to date.

@@ -43,6 +43,7 @@ async def enter_group(service: Service, request: Request, args: t.EnterGroup) ->
 async def register_with_invite(
     service: Service, request: Request, args: t.RegisterWithInvite
 ) -> t.GroupEntryResponse:
+    """Create an account and redeem a group invite in one command."""
     device = new_device(request)
     secret_hash = hash_secret(args.secret)
     # A node on a user's device must record its owner first, which restricts who can create accounts.

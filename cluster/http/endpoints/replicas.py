@@ -1,4 +1,7 @@
-"""HTTP handlers for replication: replicas, their assignments, the copies of files, and removed files."""
+"""HTTP handlers for replication: replicas, their assignments, the copies of files, and removed files.
+
+A `CopyCounter` caches what it reads, so it is valid only until the next `await`.
+"""
 
 from __future__ import annotations
 
@@ -26,6 +29,7 @@ ASSIGNMENT_ROWS_MAX: Final = 2_000
 
 @handler
 async def list_copies(service: Service, request: Request, args: t.ListCopies) -> t.CopiesResponse:
+    """Return the copy counts of a version, and one page of the peers that have it."""
     copy_counter, state, name = service.copy_counter(args.group), service.state, args.name
     version = find_version(state, args.group, name, args.version)
     key = swarm_key(args.group, name, version.manifest_id)
@@ -63,6 +67,7 @@ async def show_risk(service: Service, request: Request, args: t.ShowRisk) -> t.R
 async def count_last_copies(
     service: Service, request: Request, args: t.CountLastCopies
 ) -> t.LastCopiesResponse:
+    """Count the data that would be lost with one peer, or with all of the caller's peers."""
     copy_counter, state, group = service.copy_counter(args.group), service.state, args.group
     peers = {args.on} if args.on else set(state.peers_by_user.get(args.user or request.user, ()))
     if args.user and not state.is_trusted_member(group, args.user):
@@ -84,6 +89,7 @@ async def count_last_copies(
 
 @handler
 async def list_replicas(service: Service, request: Request, args: t.ListReplicas) -> t.ReplicasResponse:
+    """List the group's replicas. `copies` is the replication factor, and `wanted` is the achievable part."""
     copy_counter = service.copy_counter(args.group)
     offers = redundancy.tracker_offer_views(
         service.state, copy_counter, args.group, service.members(), service.wall_ms()

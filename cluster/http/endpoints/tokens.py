@@ -57,6 +57,7 @@ async def issue_token(service: Service, request: Request, args: t.IssueToken) ->
 async def list_revocations(
     service: Service, request: Request, args: t.ListRevocations
 ) -> t.RevocationsResponse:
+    """Return one page of the group's revocations, oldest first, with the group's settings."""
     # A renewed revocation gets a higher epoch, so it moves to a later page and is never missed.
     revocations, cursor = paginate(
         service,
@@ -80,6 +81,10 @@ async def list_revocations(
 async def list_unconfirmed_peers(
     service: Service, request: Request, args: t.ListUnconfirmedPeers
 ) -> t.UnconfirmedPeersResponse:
+    """List the peers that have not acknowledged the revocation of a user's tokens.
+
+    They may still accept the revoked tokens.
+    """
     state = service.state
     if args.user != request.user:  # Members ask about themselves after they have removed a device.
         require_admin(state, args.group, request.user)
@@ -95,6 +100,7 @@ async def list_unconfirmed_peers(
 async def acknowledge_revocations(
     service: Service, request: Request, args: t.AcknowledgeRevocations
 ) -> t.Done:
+    """Record that a peer has stored all revocations up to an epoch."""
     peer_id, epoch = args.peer_id, args.epoch
     if epoch > (service.state.acknowledged_epochs.get(peer_id) or 0):
         await service.write_for(request, AcknowledgeRevocations(peer_id, request.user, epoch))

@@ -30,6 +30,7 @@ from state_machine.state.rows import NO_PASSWORD
 
 @handler
 async def register(service: Service, request: Request, args: t.Register) -> t.Done:
+    """Create an account. The rule checks the invite, if the cluster requires one."""
     # A node on a user's device must record its owner first, which closes registration.
     await service.claim_tracker()
     skeletons = checked_skeletons(args.user)

@@ -100,6 +100,7 @@ class StreamSink:
 
 @handler
 async def watch(service: Service, request: Request, args: t.Watch) -> web.StreamResponse:
+    """Stream events until the client disconnects or the hub ends the stream."""
     prefixes = _prefixes(args.prefix or ["/"])
     since = _since(request, args)
     # Apply every committed write first, so that the login check below cannot miss a revocation.
