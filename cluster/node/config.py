@@ -1,5 +1,8 @@
 """A tracker node's configuration: loading, validation and rendering to `node.toml`.
 
+In order of precedence, a setting comes from a flag, an environment variable (`TRIMARAN_HTTP` for `http`),
+`node.toml` in the data folder, or its default.
+
 docs/reference/tracker-settings.md lists the settings and their sources.
 
 The setting `peers` refers to other Raft nodes, not to file-sharing peers.
@@ -178,6 +181,8 @@ class _Setting(NamedTuple):
 
 
 class _Sources:
+    """Looks up settings in order of precedence: flags, environment, file, defaults."""
+
     def __init__(
         self, flags: Mapping[str, Any], environment: Mapping[str, str], table: Mapping[str, Any], file: Path
     ) -> None:

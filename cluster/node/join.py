@@ -73,6 +73,7 @@ class NodeAuthority:
         self.reload()
 
     def reload(self) -> None:
+        """Reload the certificates after a renewal or a CA rotation."""
         self._peer_authority: PeerAuthority | None = None
         self._peer_client_context: ssl.SSLContext | None = None
         self.ca_pem = self._folder.ca.read_text()
@@ -150,6 +151,7 @@ class NodeAuthority:
         return ca_pin_from_pem((await asyncio.to_thread(tls.load_cluster_authority, self._folder)).pem)
 
     async def certify_node(self, body: t.JoinBody) -> t.JoinNodeResponse:
+        """Return a joining node's certificates and the CA's private key. The caller must check the invite first."""
         members = [node.info for node in self.consensus.status().nodes]
         return await asyncio.to_thread(self._certify_node, body, members)
 
@@ -191,6 +193,7 @@ class NodeAdmission:
         self._consensus = service.consensus
 
     async def run_admission_loop(self) -> None:
+        """Poll for nodes to admit until cancelled."""
         while True:
             await asyncio.sleep(RETRY_SECONDS)
             try:
@@ -229,6 +232,7 @@ class NodeAdmission:
         return True
 
     async def _is_listening(self, node: NodeInfo) -> bool:
+        """Return whether a TLS server with the node's key is listening at the node's Raft address."""
         address = host_port(node.raft, field="raft", source="raft")
         try:
             async with asyncio.timeout(CONNECT_SECONDS):

@@ -332,7 +332,10 @@ def _print_ready(node: RunningNode) -> None:
 
 
 def main() -> int:
-    """Run the node whose data folder is `sys.argv[1]`, until SIGTERM or until the parent process exits."""
+    """Run the node whose data folder is `sys.argv[1]`, until SIGTERM or until the parent process exits.
+
+    Prints one line of JSON once the node serves. Returns the exit code.
+    """
     try:
         run_node(load_config(Path(sys.argv[1]), environment=os.environ), _print_ready, stop_with_stdin=True)
     except (ConfigError, NodeError) as error:

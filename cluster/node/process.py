@@ -68,6 +68,7 @@ def lock_folder(folder: DataFolder) -> Iterator[None]:
 
 @contextmanager
 def call_on_signals(stop: Callable[[], None]) -> Iterator[None]:
+    """Call `stop` on SIGTERM and SIGINT, while the block runs."""
     loop = asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, stop)
@@ -142,6 +143,8 @@ class _JsonLines(logging.Formatter):
 
 
 class _RepeatFilter(logging.Filter):
+    """Drops a message that is the same as the previous one."""
+
     _previous = ""
 
     def filter(self, record: logging.LogRecord) -> bool:

@@ -61,6 +61,7 @@ class ClusterAuthority(CertificateAuthority):
 
     @classmethod
     def make(cls, cluster_id: str, *, now: datetime | None = None) -> ClusterAuthority:
+        """Create a self-signed CA with a new key."""
         key = certificates.new_key()
         end = (now or utc_now()) + timedelta(days=CA_DAYS)
         root = root_certificate(CA_NAME + cluster_id, key, CA_BEGIN, end)
@@ -146,6 +147,7 @@ class ClusterAuthority(CertificateAuthority):
         return certificate_to_pem(issued) + self.chain_pem
 
     def issue_operator(self, request_pem: str, name: str, *, now: datetime | None = None) -> str:
+        """Return an operator's client certificate chain in PEM."""
         issued = self.issue(
             certificates.verify_csr(request_pem),
             f"Trimaran operator {name}",
@@ -157,6 +159,7 @@ class ClusterAuthority(CertificateAuthority):
         return certificate_to_pem(issued) + self.chain_pem
 
     def issue_peer_authority(self, request_pem: str, node_id: str, *, now: datetime | None = None) -> str:
+        """Return the certificate chain of a node's intermediate CA for peers, in PEM."""
         issued = self.issue(
             certificates.verify_csr(request_pem),
             f"Trimaran peers at {node_id}",

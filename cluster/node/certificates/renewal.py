@@ -3,6 +3,10 @@
 After two thirds of a certificate's lifetime, a node that has the CA key issues itself a new certificate for
 the same key, so its identity and membership do not change. Running TLS contexts are reloaded, and use the new
 certificate for new connections. A node without the CA key logs a warning once a day instead.
+
+`trimaran cluster rotate-ca` drives a rotation in three steps: `next_ca` on one node, `use_ca` on every node,
+and then `use_ca` with `publish` on every node. The old CA cross-signs the new one, so clients accept both in
+between. Publishing replaces `ca.pem`, which clients copy.
 """
 
 from __future__ import annotations
@@ -117,12 +121,17 @@ class CertificateRenewal:
         self._on_renewed()
 
     async def next_ca(self) -> str:
+        """Create the next CA and switch this node to it, without publishing it. Return its `key_pem`."""
         async with self._write_lock:
             authority = tls.load_cluster_authority(self._config.folder).successor()
             await self._switch_ca(authority, publish=False)
             return authority.key_pem.decode()
 
     async def use_ca(self, key_pem: str, *, publish: bool) -> None:
+        """Switch this node to the given CA.
+
+        With `publish`, also make it the CA that is advertised to clients.
+        """
         async with self._write_lock:
             try:
                 published = certificates.load_certificate(self._config.folder.ca)

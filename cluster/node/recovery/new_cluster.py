@@ -219,6 +219,7 @@ async def _check_quorum_is_lost(config: NodeConfig, old: SavedState) -> None:
 
 
 async def _reachable_nodes(config: NodeConfig, cluster_id: str, others: Sequence[NodeInfo]) -> list[str]:
+    """Return the ids of the nodes in `others` that respond as members of this cluster."""
     async with TrackerClient([node.http for node in others], ca=config.folder.ca) as client:
         statuses = await asyncio.gather(*(client.probe(node.http, RESPONSE_SECONDS_MAX) for node in others))
     return [
