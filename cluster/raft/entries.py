@@ -42,20 +42,24 @@ class Configuration(msgspec.Struct, frozen=True, array_like=True):
         return frozenset(node.node_id for node in self.voters)
 
     def find(self, node_id: str) -> NodeInfo | None:
+        """Return the voter or learner with this id, or None."""
         return next((node for node in self.members if node.node_id == node_id), None)
 
     def is_removed(self, node_id: str) -> bool:
         return any(node.node_id == node_id for node in self.removed)
 
     def with_learner(self, node: NodeInfo) -> Configuration:
+        """Return a copy with `node` added as a learner. The node may reuse the id of a removed node."""
         removed = tuple(other for other in self.removed if other.node_id != node.node_id)
         return Configuration(self.voters, (*self.learners, node), removed)
 
     def with_voter(self, learner: NodeInfo) -> Configuration:
+        """Return a copy in which `learner` is promoted to voter."""
         learners = tuple(other for other in self.learners if other != learner)
         return Configuration((*self.voters, learner), learners, self.removed)
 
     def with_address(self, moved: NodeInfo) -> Configuration:
+        """Return a copy in which `moved` replaces the member with the same id."""
         voters, learners = (
             tuple(moved if node.node_id == moved.node_id else node for node in nodes)
             for nodes in (self.voters, self.learners)
@@ -63,6 +67,7 @@ class Configuration(msgspec.Struct, frozen=True, array_like=True):
         return Configuration(voters, learners, self.removed)
 
     def without(self, node: NodeInfo) -> Configuration:
+        """Return a copy in which `node` is moved from the members to `removed`."""
         return Configuration(
             tuple(voter for voter in self.voters if voter != node),
             tuple(learner for learner in self.learners if learner != node),

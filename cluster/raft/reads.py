@@ -109,6 +109,7 @@ class ReadBarriers:
         self._count_responses()  # A single voter is its own majority.
 
     def _send_probes(self) -> None:
+        """Probe the voters that have not responded in this round."""
         state = self._state
         self._round_sent_at = now = self._runtime.now()
         for voter in state.other_voters:
@@ -137,6 +138,7 @@ class ReadBarriers:
             self._count_responses()
 
     def _count_responses(self) -> None:
+        """Complete the round if a majority has responded."""
         state = self._state
         if self._responded is None:
             return
@@ -186,6 +188,7 @@ class ReadBarriers:
             heapq.heappop(self._confirmed).done(True)
 
     def on_state_changed(self) -> None:
+        """Restart the current round, because the role, term or leader has changed."""
         if self._in_round:
             self._cancel_round()
         if self._waiting:
@@ -204,6 +207,7 @@ class ReadBarriers:
             read.on_confirmed(None)
 
     def tick(self, now: float) -> None:
+        """Retry a stalled round, and fail the reads whose deadline has passed."""
         if (
             self._responded is not None
             and now - self._round_sent_at >= self._state.settings.heartbeat_seconds
@@ -227,6 +231,7 @@ class ReadBarriers:
                 confirmed.done(False)
 
     def abandon(self) -> None:
+        """Fail all pending reads, because the node is stopping."""
         self.on_quorum_lost()
         confirmed, self._confirmed = self._confirmed, []
         for read in confirmed:

@@ -35,6 +35,7 @@ class Elections:
         self.reset_timer()
 
     def reset_timer(self) -> None:
+        """Restart the election timer with a randomized timeout."""
         seconds = self._runtime.random.uniform(
             self._settings.election_seconds_min, self._settings.election_seconds_max
         )
@@ -53,6 +54,7 @@ class Elections:
         self._deadline = min(self._deadline, soon)
 
     def tick(self, now: float) -> None:
+        """Start a pre-vote if the election timeout has expired, and this node may stand."""
         state = self._state
         if not state.journal.is_term_synced:
             state.journal.flush()  # A term that no message depends on would stay buffered for up to a second.
@@ -86,6 +88,7 @@ class Elections:
         state.host.send(node_id, PreVote(state.term, m.round, granted))
 
     def on_pre_vote(self, node_id: str, m: PreVote) -> None:
+        """Count a pre-vote, and start the election once a majority has granted one."""
         state = self._state
         if m.term > state.term:
             state.step_down(m.term)

@@ -23,9 +23,11 @@ class Progress:
     in_flight_bytes: int = 0
 
     def record_contact(self, sent_at: float, now: float) -> None:
+        """Record a response to the message that was sent at `sent_at`."""
         self.contact_at = max(self.contact_at, min(sent_at, now))
 
     def add_in_flight(self, last_index: int, size_bytes: int) -> None:
+        """Record that a message with the entries up to `last_index` was sent."""
         self.next_index = last_index + 1
         self.in_flight.append((last_index, size_bytes))
         self.in_flight_bytes += size_bytes

@@ -235,6 +235,7 @@ class SyncObjAdapter:
         return self.is_leader
 
     def _receive(self, node_id: str, message: dict[str, Any]) -> dict[str, Any] | None:
+        """Deliver a message to PySyncObj, and return its response if it sends one."""
         self._outbox.response = None
         self._syncobj._SyncObj__onMessageReceived(_node(node_id), message)
         return self._outbox.response

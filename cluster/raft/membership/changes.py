@@ -157,6 +157,7 @@ class MembershipChanges:
                 membership.notify_removed_nodes()
 
     def _promote_learner(self) -> None:
+        """Promote the first learner that is reachable and has caught up."""
         state, current = self._state, self._membership.current
         for node in current.learners:
             match_index = state.match_index(node.node_id)
@@ -181,6 +182,7 @@ class MembershipChanges:
                 self._waiting.append(change)
 
     def on_state_changed(self) -> None:
+        """Report pending changes as `unknown` if this node is no longer the leader."""
         if not self._state.is_leader:
             self._end_all(_LEADER_CHANGED)
 
@@ -192,6 +194,7 @@ class MembershipChanges:
             self.advance()
 
     def abandon(self) -> None:
+        """Report pending changes as `unknown`, because the node is stopping."""
         self._end_all(f"The node stopped. {_DEADLINE_PASSED}")
 
     def _end_all(self, message: str) -> None:

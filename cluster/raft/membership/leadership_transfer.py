@@ -121,6 +121,7 @@ class LeadershipTransfer:
         self.advance()
 
     def abandon(self) -> None:
+        """Report a pending transfer as `unknown`, because the node is stopping."""
         self._end("unknown", "The node stopped. Check the status.")
 
     def _end(self, outcome: str, message: str) -> None:

@@ -96,6 +96,7 @@ class Membership:
         self._update_connections()
 
     def _update_connections(self) -> None:
+        """Dial the current members at their most recently announced addresses."""
         members = self.current
         for node in self._introduced_members():
             known = members.find(node.node_id)
@@ -158,6 +159,7 @@ class Membership:
         return True
 
     def notify_removed_nodes(self) -> None:
+        """Notify every removed node that has not been notified under the current leader."""
         removed = [node.node_id for node in self.current.removed]
         self._notified.intersection_update(removed)
         for node_id in removed:

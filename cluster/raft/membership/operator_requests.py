@@ -58,6 +58,7 @@ class OperatorRequests:
             on_outcome("refused", f"Unknown request {action!r}: the nodes run different versions.")
 
     def on_request(self, node_id: str, m: ControlRequest) -> None:
+        """Execute a request that another node has forwarded."""
         state = self._state
 
         def response(outcome: str, message: str) -> None:
@@ -79,6 +80,7 @@ class OperatorRequests:
             self._end(number, "unknown", "The leader did not respond in time. Check the status.")
 
     def abandon(self) -> None:
+        """Report forwarded requests as `unknown`, because the node is stopping."""
         for number in list(self._forwarded):
             self._end(number, "unknown", "The node stopped before the outcome was known. Check the status.")
 

@@ -32,6 +32,7 @@ class CommandQueue:
         self._count(item)
 
     def put_back(self, items: Sequence[QueuedCommand]) -> None:
+        """Return previously taken commands to the head of the queue, in order."""
         self._commands.extendleft(reversed(items))
         for item in items:
             self._count(item)

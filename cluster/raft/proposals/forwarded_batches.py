@@ -89,6 +89,7 @@ class ForwardedBatches:
         self._size_bytes = 0
 
     def _is_rejected(self, origin: int, sequence: int) -> bool:
+        """Return whether this batch, or a later one from the same process, has been rejected."""
         return origin in self._rejected and sequence <= self._rejected[origin][0]
 
     def _reject(self, node_id: str, term: int, origin: int, sequence: int, rejection: Rejected) -> None:

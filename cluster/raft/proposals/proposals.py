@@ -10,6 +10,9 @@ A batch that never appears in the log is resolved as follows:
 * If this node installs a snapshot, the snapshot may include the batch, so the outcome is `Unknown`.
 * At the deadline, a command that is in a batch is `Unknown`, and a command that is still queued is
   `Rejected`.
+
+A batch is identified by `origin`, a random number for this process, and by its sequence number. The leader
+recognizes a resent batch by that pair.
 """
 
 from __future__ import annotations
@@ -264,6 +267,7 @@ class Proposals:
             self.propose_soon()
 
     def tick(self, now: float) -> None:
+        """Time out the proposals whose deadline has passed."""
         for batch in list(self._in_flight.values()):
             if batch.deadline <= now:
                 self._end_expired(batch, now)
@@ -292,6 +296,7 @@ class Proposals:
 
     @property
     def is_idle(self) -> bool:
+        """Whether no command is queued or in flight."""
         return not self._queue and not self._in_flight
 
     def abandon(self) -> None:

@@ -1,4 +1,8 @@
-"""Crash recovery at startup: opens the journal, loads the latest snapshot, and reconciles the two."""
+"""Crash recovery at startup: opens the journal, loads the latest snapshot, and reconciles the two.
+
+`settings.may_create` is true only on a node's first start. Later, a missing journal is an error, because the
+node would forget how it voted.
+"""
 
 from __future__ import annotations
 

@@ -144,5 +144,6 @@ class SnapshotCreation:
         self._is_suspended = False
 
     def reset_triggers(self) -> None:
+        """Reset the measurements of log growth and replay time that trigger the next snapshot."""
         self._state.replay_seconds = 0.0
         self._log_bytes_before = self._state.journal.size_bytes

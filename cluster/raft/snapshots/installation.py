@@ -4,6 +4,9 @@ A follower needs the leader's snapshot if the entries it lacks have been compact
 diverged. `RaftCore` passes in the chunks, which are written to a temporary file. Once the snapshot is
 complete and durable, it is loaded in time slices of a few milliseconds. Only then do the log and the commit
 index advance.
+
+The loader leaves the current state untouched until `finish`. A diverged node needs a snapshot that covers
+everything that it has applied, although its log is complete.
 """
 
 from __future__ import annotations
@@ -128,6 +131,7 @@ class SnapshotInstallation:
             self._state.host.fail(f"The disk failed while writing a snapshot: {outcome}.")
 
     def _load_slice(self) -> None:
+        """Load the snapshot for one time slice, then install it or schedule the next slice."""
         meta, loader = self._installing, self._loader
         if meta is None or loader is None or self._state.stopped:
             return
@@ -151,6 +155,7 @@ class SnapshotInstallation:
         self._runtime.call_later(0.001, self._load_slice)
 
     def _install(self, meta: SnapshotMeta, loader: StateLoader) -> None:
+        """Replace the state machine's state with the loaded snapshot, and resume from its last entry."""
         self._end()
         # A snapshot beyond the applied index always helps, even if its entries have been committed meanwhile.
         # Only a diverged node needs one at exactly the applied index.

@@ -135,6 +135,7 @@ class SnapshotSending:
             self._send_chunks(node_id, transfer)
 
     def tick(self, now: float) -> None:
+        """Resend the chunks that were not acknowledged in time."""
         for node_id, transfer in list(self._transfers.items()):
             if now - max(transfer.resent_at, transfer.acknowledged_at) > _RESEND_SECONDS:
                 transfer.resent_at = now

@@ -124,6 +124,7 @@ def recover(disk: Disk, identity: Identity, replay: Replay | None = None) -> Rec
 
 
 def _recover(disk: Disk, identity: Identity, replay: Replay) -> RecoveredJournal:
+    """Check that no file is missing, replay the segments in order, and then repair the tail."""
     names = disk.list()
     numbers = sorted(number for name in names if (number := segment_number(name)) is not None)
     head = _read_head(disk, names, numbers)
@@ -229,6 +230,7 @@ def _check_numbers(numbers: list[int], last: int) -> None:
 
 
 def _has_header(disk: Disk, number: int) -> bool:
+    """Return whether a segment has a complete header. Used for a segment that the head file does not name yet."""
     try:
         decode_header(_read_all(disk, segment_name(number)))
     except BlockNewerError as error:

@@ -45,7 +45,9 @@ class RunningHash:
         return hashes[offset]
 
     def truncate(self, offset: int) -> None:
+        """Forget the hashes from `offset` onwards, after the log was truncated."""
         del self._hashes[offset:]
 
     def compact(self, count: int) -> None:
+        """Forget the first `count` hashes, after the log was compacted."""
         del self._hashes[:count]

@@ -125,6 +125,7 @@ def is_unfinished(name: str) -> bool:
 
 
 def _block_count(size_bytes: int) -> int:
+    """Return the number of checksummed blocks in this many payload bytes, counting an incomplete one."""
     return (size_bytes + CHECKED_BYTES - 1) // CHECKED_BYTES
 
 

@@ -275,6 +275,10 @@ def prepare(descriptor: socket.socket, limits: TransportLimits) -> None:
 
 
 def _fingerprint_of(transport: asyncio.Transport) -> str:
+    """Return the hex SHA-256 of the SubjectPublicKeyInfo of the other node's certificate.
+
+    Raises `FrameError` if the node has no certificate.
+    """
     certificate = remote_certificate(transport.get_extra_info("ssl_object"))
     if certificate is None:
         raise FrameError("the other node has no certificate")

@@ -228,6 +228,7 @@ class Transport:
             remote.task = asyncio.create_task(self._keep_dialling(remote))
 
     async def _keep_dialling(self, remote: _RemoteNode) -> None:
+        """Dial whenever there is no connection to the node, until the task is cancelled."""
         limits = self.limits
         loop = asyncio.get_running_loop()
         pause = limits.backoff_seconds_min
@@ -282,6 +283,7 @@ class Transport:
             raise
 
     async def _receive(self, opened: socket.socket, address: str) -> None:
+        """Complete the handshake and the greeting of an incoming connection."""
         limits = self.limits
         connection = Connection(self, dialled=None)
         descriptor: socket.socket | None = opened
