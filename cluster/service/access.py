@@ -1,3 +1,9 @@
+"""Authorization of API requests.
+
+The dispatcher calls `authorize` before every handler, to enforce the access rules that the `Route` declares.
+Handlers make the checks that depend on the request body, or that apply to a single route.
+"""
+
 from __future__ import annotations
 
 from cluster.api import problems as kinds
@@ -79,6 +85,7 @@ def may_use_relay(service: Service, login: LoginClaims) -> bool:
 
 
 def require_relay_access(service: Service, request: Request) -> None:
+    """Raise a `ProblemError` with the reason if the caller's peer may not use the relay."""
     if is_uninvited(service.state, request.user):
         raise ProblemError(
             kinds.DENIED,

@@ -1,5 +1,8 @@
 """`ProblemError`, the exception that rejects an API request, and its mapping from lower-level errors.
 
+Handlers and the service raise `ProblemError`, and the dispatcher sends it as a problem details response (RFC
+9457).
+
 A write can fail in three ways, which clients must be able to tell apart. A rule of the state machine
 rejected the committed command and rolled it back, or Raft rejected the proposal before it had any effect, or
 the outcome is unknown. A `ProblemType` defines the HTTP status, the outcome and whether clients retry.
@@ -95,11 +98,13 @@ def command_rejected(rejection: RuleRejection) -> ProblemError:
 
 
 def proposal_rejected(rejected: consensus.Rejected) -> ProblemError:
+    """Return the error for a proposal that Raft rejected, and that therefore had no effect."""
     kind, detail = _REJECTIONS[rejected.rejection]
     return ProblemError(kind, detail, retry_after_seconds=0.2 if kind.retry else None)
 
 
 def outcome_unknown() -> ProblemError:
+    """Return the error for a proposal that was not confirmed in time, and may still be committed."""
     return ProblemError(
         kinds.OUTCOME_UNKNOWN,
         "The cluster did not confirm in time; the change may or may not take effect.",
@@ -108,6 +113,7 @@ def outcome_unknown() -> ProblemError:
 
 
 def barrier_failed() -> ProblemError:
+    """Return the error for a linearizable read that could not reach a quorum."""
     return ProblemError(
         kinds.UNAVAILABLE,
         "The node could not confirm with a majority that its state is up to date; nothing was done.",

@@ -75,6 +75,7 @@ class LeaseTimer:
         return sum(map(len, self._seen.values()))
 
     def restart(self) -> None:
+        """Restart all timers. Called when this node becomes the leader."""
         self.elections += 1
         self._seen.clear()
 

@@ -14,6 +14,9 @@ Traffic is charged to the target's user, and all access keys of one creator coun
 closed when that user's quota is exhausted, or when the target loses permission to use the relay.
 
 Throughout this module, `user` is therefore a quota owner rather than an account name.
+
+TLS runs end to end, so the relay sees addresses and byte counts, but cannot read or modify the traffic. The
+peers authorize each other, as on a direct connection.
 """
 
 from __future__ import annotations

@@ -242,6 +242,7 @@ class WatchHub:
         self._closing = {sink for sink in self._closing if not sink.is_closed()}
 
     async def _open_watchers(self) -> AsyncIterator[Watcher]:
+        """Iterate over the open watchers, and periodically yield to the event loop."""
         for number, watcher in enumerate(list(self._watchers), 1):
             if not watcher.has_ended:
                 yield watcher
