@@ -45,7 +45,10 @@ class Rejected:
 
 @dataclass(frozen=True, slots=True)
 class Unknown:
-    """The command may or may not take effect. Retrying with the same request id is safe."""
+    """The command may or may not take effect, for example because its deadline passed while it was in flight.
+
+    Retrying with the same request id is safe.
+    """
 
     message: str
 
@@ -76,6 +79,8 @@ class NodeInfo:
 
 
 class Role(StrEnum):
+    """A node's Raft role. A learner receives the log but does not vote."""
+
     LEADER = "leader"
     FOLLOWER = "follower"
     CANDIDATE = "candidate"
