@@ -27,7 +27,11 @@ class Activity:
         self.fruitless_seconds = 0.0
 
     def record_progress(self, progress: Progress) -> None:
-        """Restart the idle timer if the download has new bytes or is queued, and choose the stall timeout."""
+        """Restart the idle timer if the download has new bytes or is queued, and choose the stall timeout.
+
+        A download that has a source or is verifying local files gets `SILENT_SECONDS`. Any other download
+        gets `stall_seconds`.
+        """
         has_new_bytes = (
             progress.done_bytes != self._done_bytes or progress.arriving_bytes > self._arriving_bytes
         )

@@ -72,5 +72,6 @@ class ManifestFetches:
         return fetch
 
     def _forget(self, key: SwarmKey, fetch: asyncio.Task[Manifest]) -> None:
+        """Remove a fetch, unless a newer fetch has replaced it under the same key."""
         if self._fetches.get(key) is fetch:
             del self._fetches[key]

@@ -55,8 +55,9 @@ class ManifestQuota:
     ) -> None:
         """Save the manifest of a version in the home, and charge it to its publisher.
 
-        `purpose` is "sync" or "replica". `quota_bytes` is the folder's quota, or 0 for none. Raises `NoSpaceError`
-        with the code `over-quota` if the manifest does not fit, and `OSError` if the disk is full.
+        `purpose` is "sync" or "replica". `quota_bytes` is the folder's quota, or 0 if it has none, in which
+        case `QUOTA_BYTES_DEFAULT` applies. Raises `NoSpaceError` with the code `over-quota` if the manifest
+        does not fit, and `OSError` if the disk is full.
         """
         offers, publisher = self._offers, version.shared_by
         # A replica stores the whole history, which must not count against a synced folder of the same group.

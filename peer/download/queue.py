@@ -70,6 +70,7 @@ class DownloadQueue:
             self._schedule(0)
 
     def _enqueue(self, download: Download, *, has_failed: bool = False) -> asyncio.Event:
+        """Add a ticket for a download, and return the event that is set when it gets a slot."""
         is_new, size_bytes = download not in self._open, download.version.size_bytes
         ticket = _Ticket(is_new, has_failed, size_bytes, next(self._numbers), download)
         heapq.heappush(self._lanes.setdefault(_lane_of(download), []), ticket)
@@ -78,6 +79,7 @@ class DownloadQueue:
         return granted
 
     def _schedule(self, delay_seconds: float) -> None:
+        """Schedule the next round, replacing any round that is already scheduled."""
         if self._next_round is not None:
             self._next_round.cancel()
         self._next_round = asyncio.get_running_loop().call_later(delay_seconds, self._run_round)
@@ -99,6 +101,7 @@ class DownloadQueue:
             self._schedule(self._timings.stall_seconds / 4)
 
     def _grant_slots(self) -> None:
+        """Grant slots to waiting downloads in priority order, until no lane is eligible."""
         now = time.monotonic()
         started = Counter(map(_lane_of, self._open))
         moving = Counter(

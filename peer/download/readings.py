@@ -94,7 +94,10 @@ class Readings:
     async def read(
         self, entry: Entry, start: int, end: int, *, reads_whole_range: bool
     ) -> AsyncGenerator[memoryview]:
-        """Yield the bytes [start, end) of an entry's file in blocks. Raises `TrimaranError` and `OSError`."""
+        """Yield the bytes [start, end) of an entry's file in blocks. Raises `TrimaranError` and `OSError`.
+
+        `reads_whole_range` says that the caller intends to consume the whole range, so more is read ahead.
+        """
         if self._reader_count >= READERS_MAX:
             raise UnfinishedError(
                 f"The daemon is already serving {READERS_MAX} reads.",
@@ -229,6 +232,7 @@ class Readings:
         return head.file_id, head.name
 
     async def _chunks(self, key: SwarmKey, reading: Reading, number: int, name: str) -> ChunkList:
+        """Return the chunk list of the file at index `number` of the manifest, and fetch it if necessary."""
         entry = reading.manifest.files[number]
         if entry.size_bytes > SMALL_BYTES_MAX and (cached := self._cached.get(key)):
             cached.file_hashes.add(entry.file_hash)
