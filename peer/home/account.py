@@ -30,13 +30,19 @@ A = TypeVar("A")
 
 @dataclass(frozen=True, slots=True)
 class Account:
+    """A user name, and a tracker client that presents this device's login."""
+
     user: str
     trackers: TrackerClient
     ca: Path | None  # The certificate of the cluster's CA.
     _pending: PendingWrites
 
     async def write(self, action: tuple[str, ...], call: Callable[[str], Awaitable[A]]) -> A:
-        """Run `call` with an idempotency key for `action`, which is the name and arguments of the write."""
+        """Run `call` with an idempotency key for `action`, which is the name and arguments of the write.
+
+        The key is saved in the home first. If this process is killed, a repeated command reuses the key, and
+        the trackers apply the write only once.
+        """
         return await self._pending.run_once("/".join((self.user, *action)), call)
 
 

@@ -115,6 +115,7 @@ class Home:
             shutil.rmtree(staging, ignore_errors=True)
 
     def unlock(self) -> None:
+        """Undo one call of `lock`. The last one releases the lock."""
         self._lock_count -= 1
         if self._lock is not None and not self._lock_count:
             os.close(self._lock)
@@ -248,6 +249,7 @@ def load_cluster(home: Path) -> HomeCluster | None:
 
 
 def has_signed_in(home: Path) -> bool:
+    """Return whether a user has ever logged in on this home."""
     return (home / _CLUSTER_FILE).exists()
 
 

@@ -1,3 +1,9 @@
+"""The identity of a device: its private key, its certificate and its login.
+
+`Identity` stores them in the home, builds the TLS contexts for connections between peers, and computes when
+the certificate is due for renewal. The tracker agent requests the renewal.
+"""
+
 from __future__ import annotations
 
 import asyncio
@@ -30,6 +36,7 @@ class SignIn(Struct, frozen=True):
 
 
 def load_sign_in(home: Path) -> SignIn | None:
+    """Return the login that is saved in a home, or None if there is none or it is unreadable."""
     try:
         return msgspec.json.decode((home / SIGN_IN_FILE).read_bytes(), type=SignIn)
     except (OSError, msgspec.DecodeError):

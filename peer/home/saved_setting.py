@@ -53,9 +53,11 @@ class SavedSetting:
             return None
 
     def mark_changed(self) -> None:
+        """Report that the content has changed, so that it is saved soon."""
         self._changed.set()
 
     async def run_autosave(self) -> None:
+        """Save the content whenever it has changed, until cancelled."""
         while True:
             await wait_for_event(self._changed)
             size_bytes = await self.save()
