@@ -10,6 +10,9 @@ The directory describes itself, and needs neither the home nor the trackers.
     DIR/.trimaran/shares/ID/lost+found/HASH    objects that may belong to a version whose manifest is corrupt
     DIR/.trimaran/trash/                       content that has left the history, and local changes
 
+Each share has its own objects, so deleting one share cannot damage another. A version is recorded before any
+of its objects arrive.
+
 All functions block, and raise OSError.
 """
 

@@ -5,6 +5,9 @@ those files many times. A share therefore has *lanes*, each with one download at
 directory. Every author has one lane for the current version and one for earlier versions, so that nobody can
 delay the versions of others. While a newer version waits for its lane, an *express* job fetches its small
 files.
+
+A job leaves files to a synced folder or another job that is already fetching them, and reuses them
+afterwards.
 """
 
 from __future__ import annotations
@@ -295,6 +298,7 @@ class ReplicaDownloads:
                 self._inventory.on_change(waiting.pop())
 
     async def _run(self, job: Job, response: t.AssignmentsResponse) -> None:
+        """Run a job, record its outcome for the retry backoff, and have its share reconciled again."""
         version, problem = job.version, None
         try:
             await self._download(job, response)

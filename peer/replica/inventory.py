@@ -242,7 +242,10 @@ class Inventory:
     async def reconcile(
         self, share: StoredShare, assignment: t.AssignmentView, response: t.AssignmentsResponse
     ) -> LocalShareState:
-        """Update a stored share, its plain files and its offers to match the trackers' history."""
+        """Update a stored share, its plain files and its offers to match the trackers' history.
+
+        Versions that the trackers do not list are either marked as orphaned or retired.
+        """
         record, head = share.record, assignment.versions[-1]
         record_before = msgspec.json.encode(record)
         record.name, record.is_orphaned, record.removed_at = assignment.name, False, None
@@ -331,7 +334,11 @@ class Inventory:
                     await self._show(share, manifest)
 
     async def _show(self, share: StoredShare, manifest: Manifest) -> None:
-        """Make a share's plain files match a version, unless its name is unsafe or taken."""
+        """Make a share's plain files match a version.
+
+        This does nothing if the share is released, the version is incomplete, or the share's name is unsafe
+        or is taken by another share or by a file of the user.
+        """
         record = share.record
         if record.released_at is not None or not plain_files.is_safe_name(record.name):
             return

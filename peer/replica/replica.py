@@ -194,10 +194,12 @@ class Replica:
                 await self._agent.client.change_claims(self._group_name, own.peer_id, is_stopped=True)
 
     async def _own_listing(self) -> t.ReplicaView | None:
+        """Return this replica as the trackers list it, or None if they do not."""
         replicas = (await self._agent.client.list_replicas(self._group_name)).replicas
         return next((replica for replica in replicas if replica.peer_id == self._agent.peer_id), None)
 
     def _access_problem(self) -> Problem | None:
+        """Return why this device has lost access to the group, or None if it has not."""
         if self._agent.credentials.is_former_group(*self.config.group):
             return GROUP_REPLACED
         if self._agent.credentials.login_error is not None:
@@ -255,6 +257,7 @@ class Replica:
         return None
 
     def _take_dirty(self) -> set[str]:
+        """Return and reset the names of the shares that need attention."""
         names, self._dirty = self._dirty, set()
         sources = dict.fromkeys(self._awaited, True) if self._has_unknown_sources else self._new_sources
         self._new_sources, self._has_unknown_sources = {}, False
@@ -405,6 +408,7 @@ class Replica:
             await inventory.delete_when_due(share, response)
 
     async def _execute(self, actions: _Actions, response: t.AssignmentsResponse) -> None:
+        """Send the claims and releases, and act on those that the trackers grant."""
         granted = t.ClaimsResponse(claimed=[], released=[])
         if actions.claims or actions.releases:
             granted = await self._send_claims(actions.claims, actions.releases)
@@ -422,6 +426,7 @@ class Replica:
                 self.mark_dirty(assignment.name)
 
     async def _send_claims(self, claims: dict[str, int], releases: list[str]) -> t.ClaimsResponse:
+        """Send claims and releases. Each request also says whether this replica is full."""
         response = await self._agent.client.change_claims(
             self._group_name, self._agent.peer_id, tuple(claims.items()), tuple(releases), self._is_full
         )

@@ -210,6 +210,7 @@ class Replicas:
         await replica.inventory.announce(replica.inventory.shares)
 
     async def _save(self) -> None:
+        """Save the configurations of all replicas in the home, including those of removed replicas."""
         body = msgspec.msgpack.encode([replica.config for replica in self._all.values()])
         name = _SETTING_PREFIX + self._agent.records_owner
         await asyncio.to_thread(self._store.database.put_setting, name, body)
@@ -237,6 +238,10 @@ class Replicas:
         return bool(shares)
 
     def _find_orphan(self, group: str, name: str) -> StoredShare:
+        """Return a share with this name that has orphaned versions.
+
+        Raises `NotFoundError` if there is none.
+        """
         for share in self._shares_named(group, name):
             if share.record.orphaned_versions():
                 return share

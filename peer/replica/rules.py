@@ -101,6 +101,7 @@ def next_replica_action(
 def is_orphaned(version: StoredVersion, head: t.FileView, response: t.AssignmentsResponse) -> bool:
     """Whether an unlisted version may have been lost by the trackers. Otherwise it was withdrawn or pruned.
 
-    A version stays orphaned until it is listed again or the user purges it.
+    The trackers may have lost a version if they are in another era, or if their state or the share's head is
+    older than the version. A version stays orphaned until it is listed again or the user purges it.
     """
     return not version.is_purged and (version.may_be_lost(response) or version.number > head.version)

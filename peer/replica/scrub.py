@@ -184,6 +184,7 @@ class Scrubber:
 
 
 def _signature(path: str) -> Signature | None:
+    """Return the signature of a file, or None if it does not exist. Raises OSError."""
     try:
         return Signature.from_stat(os.lstat(path))
     except FileNotFoundError:
