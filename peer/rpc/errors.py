@@ -58,6 +58,7 @@ def user_error(error: BaseException, home: Path) -> TrimaranError:
 
 
 def _tracker_node_error(error: BaseException) -> TrimaranError | None:
+    """Convert an exception from creating, joining or running a tracker node. Return None for any other exception."""
     message = as_sentence(str(error))
     match error:
         case CertificateError():

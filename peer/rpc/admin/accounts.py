@@ -67,6 +67,7 @@ async def run_tracker_for_sign_in(host: Host) -> None:
 
 @handles(Account._sign_in)
 async def sign_in(host: Host, user: str, password: str | None) -> LoginResult:
+    """Log in without changing the settings file, unlike `login`."""
     return await (await host.session()).login(user, password)
 
 
@@ -96,6 +97,7 @@ async def change_password(host: Host, new_password: str, password: str | None) -
 
 
 def _save_cluster(options: HomeOptions, on_note: OnNote) -> None:
+    """Save the tracker addresses in the home after a successful login, and tell the user if they are new."""
     if (file := save_trackers(options)) is not None:
         on_note(f"Saved the tracker addresses in {file}.")
     elif save_new_addresses(options):

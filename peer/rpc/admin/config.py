@@ -25,6 +25,7 @@ _LIMIT_FIELDS = {"limit_upload": "up_bytes_per_second", "limit_download": "down_
 
 @handles(Client._config)
 async def config(host: Host, key: str | None, value: str | None) -> list[ConfigEntry]:
+    """Return all settings, or only `key`. If `value` is given too, change that setting first."""
     if key is not None:
         find_setting(key)  # Rejects an unknown key.
         if value is not None:

@@ -23,6 +23,12 @@ from trimaran.structs import convert_struct
 
 @handles(Groups.impact)
 async def impact_of_group_action(host: Host, group: str, action: r.DryRunAction, target: str) -> r.Impact:
+    """Return the impact of `action` on `target`.
+
+    `target` is a user, by default the caller. For "remove-replica" it is a device, by default this one.
+    "reader" and "member" are demotions to that role, "remove-member" and "leave" end a membership, and
+    "delete" deletes the group.
+    """
     if action == "remove-replica":
         return r.Impact(last_copies=await _last_copies(host, group, target or "this"))
     listed = await host.read(t.ListMembers(group))
@@ -63,6 +69,7 @@ async def impact_of_group_action(host: Host, group: str, action: r.DryRunAction,
 
 @handles(Devices.impact)
 async def impact_of_device_removal(host: Host, peer_id: str) -> r.Impact:
+    """Return the impact of removing one of the user's devices or, without `peer_id`, of changing the password."""
     user = (await accounts.saved(host)).user
     links, keys, last = 0, [], []
     for group in await groups.list_groups(host, own=True):
@@ -78,6 +85,7 @@ async def impact_of_device_removal(host: Host, peer_id: str) -> r.Impact:
 
 
 async def _keys(host: Host, group: str) -> list[r.AccessKey]:
+    """Return the group's access keys that have not expired."""
     keys = await access_keys.list_keys(host, group)
     return [convert_struct(key, r.AccessKey) for key in keys if not key.is_expired]
 

@@ -49,6 +49,12 @@ async def join(
     tracker_port: Port | None,
     on_note: OnNote,
 ) -> JoinResult:
+    """Redeem the invite `link`, and start the daemon of the home that redeemed it.
+
+    `name` is the user name for a new account, and `tracker_port` the port for a new tracker. A group in the
+    primary cluster takes over a name that routes to another cluster. If the user may still be in that other
+    group, this needs the confirmation `takes_group_name`.
+    """
     parsed = parse_invite_link(link)
     primary = host.options
     if (primary_folder := primary_home(primary.home_folder)) != primary.home_folder:
@@ -171,6 +177,7 @@ def _check_has_no_tracker(home: Path) -> None:
 
 
 async def _wait_for_new_tracker(options: HomeOptions) -> NewTracker:
+    """Wait up to `ADMITTED_SECONDS_MAX` for the cluster to admit the new tracker, and return its state."""
     config = load_config(tracker_folder(options.home_folder))
     status: StatusResponse | None = None
     async with tracker_client(options) as client:

@@ -23,6 +23,7 @@ def expires_soon(made_at: str, expires_at: str) -> bool:
 
 
 def own_key_warnings(own: t.OwnPeersResponse) -> list[str]:
+    """Return a warning if this device is logged in with an access key that expires soon."""
     if own.key_made_at and own.key_expires_at and expires_soon(own.key_made_at, own.key_expires_at):
         return [f"The access key of this device expires on {format_time(own.key_expires_at)}. {NEW_KEY}"]
     return []

@@ -97,6 +97,7 @@ async def wait_for_replicas(
 def _published(
     queued: r.ShareResult, task: asyncio.Future[r.ShareResult | Exception] | None
 ) -> r.ShareResult:
+    """Return the result of a queued share whose task has ended, or raise its error."""
     if task is None or task.cancelled():
         raise UnfinishedError(
             f"Stopped waiting for {queued.group}/{queued.name}: another command shared or unshared it, or the daemon logged in again.",

@@ -242,6 +242,7 @@ async def _restore_deleted(
 async def _restore_path(
     host: Host, history: Sequence[t.FileView], number: int, path: str, message: str
 ) -> t.FileView:
+    """Publish the current version with one file or directory as it was in an earlier version."""
     engine = await host.engine()
     downloads, group, name = engine.downloads, history[-1].group, history[-1].name
     earlier, head = (

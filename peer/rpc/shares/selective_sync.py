@@ -54,6 +54,10 @@ async def select(
 
 
 async def _free_space(host: Host, live: LiveCopy, folder: FolderConfig, patterns: tuple[str, ...]) -> None:
+    """Delete the unchanged files of a working copy that match the patterns.
+
+    The files go to the trash first, and stay there unless another device still has a copy.
+    """
     engine = await host.engine()
     copy, selector = live.copy, Selector(Selection(patterns, has_name=not folder.name))
     async with engine.sync.copies.suspended(live):

@@ -232,6 +232,7 @@ async def _spool(
 
 @handles(Client._prepare_stream)
 async def prepare_stream(host: Host, group: str, name: str, replace: bool, message: str, wait: bool) -> str:
+    """Check that the share can succeed before the client reads its input, and return the folder to spool it to."""
     require_valid_name(name)
     files.check_message(message)
     engine = await host.engine()
@@ -276,6 +277,7 @@ async def share_spooled(
     on_progress: r.OnProgress,
     on_shared: Callable[[r.ShareResult], None],
 ) -> r.ShareResult:
+    """Share a spooled file. `on_shared` is called before the optional wait for replicas."""
     files.check_message(message)
     request = ShareRequest(replace=replace, force=replace, message=message, is_spooled=True)
     report = await files.submit_share(host, path, group, name, request, on_progress, checks_secrets=False)

@@ -141,6 +141,7 @@ def differences(old: Manifest, new: Manifest, name: str, within: str = "") -> li
 
 
 async def find_trash(host: Host, below: Path | None) -> tuple[Trash, list[TrashRow]]:
+    """Return the trash and its rows, or only those whose original path is at or below `below`."""
     trash = (await host.engine()).trash
 
     def find() -> list[TrashRow]:
@@ -177,6 +178,7 @@ async def list_trash(host: Host, below: Path | None) -> list[r.TrashEntry]:
 
 @handles(declared.Trash.restore)
 async def restore(host: Host, what: Path, to: Path | None) -> list[r.TrashEntry]:
+    """Restore the trash entry whose id is `what`, or else the newest entry of each path at or below `what`."""
     trash, rows = await find_trash(host, None)
     rows = [row for row in rows if row.stored[:ID_CHARS] == what.name] or (await find_trash(host, what))[1]
     if not rows:
