@@ -54,7 +54,8 @@ class FilePermissions(Struct, frozen=True):
     def name_taken_error(self, file: t.FileView, outcome: str) -> TrimaranError:
         """Return the error for publishing different content under the name of an existing file.
 
-        `outcome` is a sentence that ends the message.
+        The hint suggests only what the user is permitted to do. `outcome` is a sentence that ends the
+        message.
         """
         if self.may_replace(file):
             return ConflictError(

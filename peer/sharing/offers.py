@@ -7,6 +7,8 @@ the announcements agree with the result.
 When a held version leaves its share's history, serving stops at once. In the background, the files that only
 this version had are marked `WITHDRAWN` in the index, so that they are neither served nor reused for another
 version. A member who publishes the same manifest again therefore gets nothing back.
+
+No other module adds or removes a swarm.
 """
 
 from __future__ import annotations
@@ -307,6 +309,7 @@ class Offers:
     # --- changes in the group -------------------------------------------------------------------
 
     def _view_changed(self, view: GroupView, share_ids: Collection[int] | None) -> None:
+        """Apply changes in a group to its rows. `share_ids` is None if any share may have changed."""
         shares = self._held.get(view.key, {})
         for share_id in list(shares if share_ids is None else shares.keys() & share_ids):
             for held in self._of_share(view.key, share_id):
@@ -327,6 +330,7 @@ class Offers:
         self._tasks.start(wait()).add_done_callback(lambda _: done.set())
 
     def _compare_with_history(self, view: GroupView, share_id: int) -> None:
+        """Bring the rows and the swarms of a share up to date with the view."""
         rows = self._of_share(view.key, share_id)
         # An empty history means that the group has no such share. None means that the history is not loaded
         # yet.
@@ -493,6 +497,7 @@ class Offers:
         return task
 
     async def _wait_for_writes(self, group: GroupKey) -> None:
+        """Wait for the background writes of a group that are pending now."""
         if tasks := [task for task, written in self._writes.items() if written == group]:
             await asyncio.wait(tasks)
 
@@ -554,6 +559,7 @@ class Offers:
         self._has_unmeasured.set()
 
     async def _keep_measuring(self) -> None:
+        """Measure the shares that `_measure_later` has queued, with pauses that limit the load."""
         pause_seconds = MEASURE_PAUSE_SECONDS
         while True:
             await wait_for_event(self._has_unmeasured)
@@ -573,6 +579,7 @@ class Offers:
     # --- swarms ---------------------------------------------------------------------------------
 
     def swarm_of(self, key: SwarmKey, pieces: int) -> Swarm:
+        """Return the swarm of a version, and create it if there is none."""
         if (swarm := self._swarms.get(key)) is None:
             swarm = Swarm(self._agent.peer_id, *key, pieces)
             self._swarms.add(swarm)
@@ -632,6 +639,7 @@ class Offers:
         )
 
     def _sync_swarm(self, key: SwarmKey) -> None:
+        """Make a swarm and its announcements agree with the rows."""
         group, manifest_id = key
         offered = {self._share_key(held): held for held in self._listed(key) if self._is_offered(held)}
         measured = next(iter(offered.values()), None)

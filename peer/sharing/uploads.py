@@ -45,6 +45,7 @@ class Uploads:
         return len(self._active)
 
     def recheck(self, is_allowed: Callable[[Claims, str], bool]) -> None:
+        """Abort the uploads for which `is_allowed(claims, manifest_id)` returns False."""
         for transport, (claims, manifest_id) in list(self._active.items()):
             if not is_allowed(claims, manifest_id):
                 reset(transport)
