@@ -196,6 +196,8 @@ def rename_new(source: DirEntryRef, target: DirEntryRef) -> None:
     """Rename a file or folder. Raises FileExistsError if the target exists, instead of replacing it."""
     if _rename(source, target, _NO_REPLACE):
         return
+    # The file system has no exclusive rename. A hard link also fails if the name exists. Without hard links,
+    # fall back to a check followed by a rename.
     try:
         hard_link(source, target)
     except FileExistsError:
@@ -239,6 +241,7 @@ def _rename(source: DirEntryRef, target: DirEntryRef, flag: int) -> bool:
 
 
 def _raise_errno(ignored: Container[int] = (), name: str | None = None) -> None:
+    """Raise the error of the last failed call to `_libc`, unless it is `ignored`."""
     code = ctypes.get_errno()
     if code not in ignored:
         raise OSError(code, os.strerror(code), name)

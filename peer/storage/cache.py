@@ -3,6 +3,8 @@
 The chunks of one response form a *segment*, the unit of eviction. A segment enters memory first, and a
 background thread writes it to a `ChunkStore`, so a slow or full disk never blocks a reader. The memory tier
 evicts in FIFO order and the disk tier in LRU order.
+
+The index exists only in memory, so the cache starts empty. Other peers are never served from the cache.
 """
 
 from __future__ import annotations
@@ -74,6 +76,7 @@ class ReadCache:
         return segment is not None and length == chunk.length
 
     def has_version(self, version: tuple[GroupKey, str]) -> bool:
+        """Return whether any chunk that was fetched for a version is still cached."""
         return version in self._segment_counts
 
     def has_group(self, group: GroupKey) -> bool:

@@ -156,6 +156,7 @@ class History:
         return True
 
     def _flush(self, rows: Iterable[TrashRow]) -> None:
+        """Make the chunks of entries durable."""
         for name in {chunk_name(row.group, chunk) for row in rows for chunk in self._trash.chunks_of(row)}:
             with open_regular_file(str(self._chunks.folder / name)) as file:
                 if sync_file_system(file):

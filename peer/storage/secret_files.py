@@ -138,6 +138,7 @@ def secret_reason(
 
 
 def _own_reason(path: Path | str, status: os.stat_result, relative: str) -> str:
+    """Return why the name or the content of an entry looks secret, or ""."""
     is_folder = stat.S_ISDIR(status.st_mode)
     if (reason := name_reason(relative, is_folder=is_folder)) or is_folder:
         return reason

@@ -34,6 +34,7 @@ _LOCK_START, _LOCK_BYTES = 1 << 30, 512
 
 
 def database_of(path: str) -> str:
+    """Return the path without the suffix of a side file, if it has one."""
     return path.rpartition("-")[0] if path.endswith(SIDE_SUFFIXES) else path
 
 

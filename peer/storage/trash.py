@@ -4,6 +4,10 @@ A relative symlink stays inside its share only at its original depth. A link, or
 links, is therefore stored under its full path inside a wrapper folder (see `Origin.entry`).
 
 A row with empty `content` is a local change. Rows with a hash can still be served, if their `scope` allows it.
+
+An entry expires after 30 days by both the local clock and the trackers' clock. Before that, `History` may
+absorb or evict published files, but never local changes. An absorbed file keeps its row, and can still be
+restored.
 """
 
 from __future__ import annotations
@@ -304,6 +308,7 @@ class Trash:
             remove_tree(temporary)
 
     def _assemble(self, row: TrashRow, path: Path) -> None:
+        """Create a file from the chunks of an absorbed entry."""
         with create_file(path, row.mode) as file:
             for chunk in self.chunks_of(row):
                 buffer = buffer_for([chunk])
