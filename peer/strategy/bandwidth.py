@@ -54,6 +54,7 @@ class RateMeter:
         return weighted_bytes / seconds if seconds >= 1e-6 else 0.0
 
     def _decayed(self, now: float) -> tuple[float, float]:
+        """Return the weighted bytes and seconds as of `now`."""
         if self._updated_at is None or now <= self._updated_at:
             return self._bytes, self._seconds
         decay = math.exp(-(now - self._updated_at) / RATE_MEMORY_SECONDS)

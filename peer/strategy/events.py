@@ -134,7 +134,10 @@ class PieceVerified(_Message):
 
 
 class PieceCorrupt(_Message):
-    """A chunk of the piece failed verification."""
+    """A chunk of the piece failed verification.
+
+    Senders verify what they send, so an honest peer never causes this.
+    """
 
     request: int
 

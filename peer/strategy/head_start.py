@@ -3,7 +3,11 @@
 A *part* is what a peer requests: a piece, the manifest or the chunk lists.
 
 The delay lets the first receiver forward the part. Without it, all devices would fetch a small change from
-the publisher before they discover each other. The piece server calls `HeadStart.may_send` for each part.
+the publisher before they discover each other. The delay grows with the number of downloaders, up to
+`SECONDS_MAX`, so little is lost if the first receiver forwards nothing. With at most two downloaders there is
+no delay.
+
+The piece server calls `HeadStart.may_send` for each part.
 
 Times are monotonic seconds.
 """

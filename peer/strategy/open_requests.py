@@ -4,6 +4,9 @@ The table maintains two invariants:
 
 - A piece is in `PiecePicker.free` exactly while it is missing and has no open request.
 - `SourcePeer.in_flight` equals the number of that peer's open requests whose piece has not fully arrived.
+
+With `RequestNext`, the seeder chooses the piece, and the request's `index` is None until it has. A request
+stays open while its piece is verified (`Stage.CHECKING`).
 """
 
 from __future__ import annotations
@@ -58,6 +61,7 @@ class OpenRequests:
         self._actions.append(ev.RequestPiece(request.number, source.peer_id, index))
 
     def request_next(self, source: SourcePeer, wanted: PieceSet, now: float) -> None:
+        """Request a piece that the peer chooses from `wanted`."""
         request = self._add(source, index=None, length_bytes=self._piece_bytes, wanted=wanted, now=now)
         self._actions.append(ev.RequestNext(request.number, source.peer_id, wanted))
 
@@ -70,6 +74,7 @@ class OpenRequests:
         self._assign_piece(request, index)
 
     def bytes_arrived(self, request: Request, count: int, now: float) -> None:
+        """Record `count` received bytes, and update the peer's rate estimates."""
         if request.stage is Stage.CHECKING:
             return
         request.mark_received(now)

@@ -73,6 +73,7 @@ class SourcePeer:
         return tuple(dict.fromkeys(self.addresses + self.unverified_addresses))
 
     def is_available(self, now: float) -> bool:
+        """Return whether pieces may be requested from the peer now."""
         return self.is_connected and now >= self.available_at
 
     def has_pipeline_capacity(self, piece_bytes: int, connection_count: int) -> bool:
@@ -141,6 +142,7 @@ class SourcePeer:
         self.pipeline_depth_max = max(1, self.in_flight)
 
     def piece_verified(self, length_bytes: int) -> None:
+        """Record a verified piece: reset the backoff, and let the pipeline grow by one."""
         self.failures = 0
         self.is_rejecting = False
         self.pipeline_depth_max = min(self.pipeline_depth_max + 1, PIPELINE_DEPTH_MAX)

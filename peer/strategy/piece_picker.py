@@ -7,7 +7,8 @@ The picker applies these rules, in order:
 2. Prefer the piece that the fewest connected peers have. Rare pieces are the most easily lost and the most in demand.
 3. Break ties at random, so that downloaders do not all request the same piece.
 
-After `want`, `have` also contains the pieces that are not wanted, so it no longer describes the disk.
+For streaming reads, the order given to `want` replaces rules 2 and 3. After `want`, `have` also contains the
+pieces that are not wanted, so it no longer describes the disk.
 """
 
 from __future__ import annotations

@@ -99,6 +99,7 @@ class RequestPlanner:
         return sources
 
     def _request_free_pieces(self, sources: list[SourcePeer], now: float) -> None:
+        """Deal requests round-robin until every pipeline is full or the total limit is reached."""
         limit = self._requests_max()
         # Streaming reads need specific pieces, so they never let the seeder choose.
         has_leechers = self._picker.order is None and self._peers.has_leechers()
@@ -145,6 +146,7 @@ class RequestPlanner:
         return True
 
     def _request_duplicates(self, now: float) -> None:
+        """Endgame: request from each idle peer a piece that is overdue at another peer."""
         for source in self._peers.sources.values():
             if not source.is_available(now) or source.in_flight:
                 continue

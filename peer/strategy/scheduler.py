@@ -361,7 +361,11 @@ class PieceScheduler:
             self._actions.append(ev.Done())
 
     def _find_peers_if_needed(self, now: float) -> None:
-        """Update `wait_reason`, and replace unhelpful connections."""
+        """Update `wait_reason`, replace unhelpful connections, and ask the trackers for more peers.
+
+        The trackers are asked, with backoff, while the download is waiting, is starved, or has fewer than two
+        connections.
+        """
         self.wait_reason = None if self.requests else self._find_wait_reason()
 
         if self.wait_reason is not WaitReason.PIECES_MISSING:
