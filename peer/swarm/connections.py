@@ -1,5 +1,9 @@
 """Manages the control connections: WebSockets on which the peers of a swarm announce their pieces.
 
+Either of two peers may open the connection for a swarm. In the handshake, each sends a `Hello` with its token
+and bitfield, and closes the connection if the other's token is invalid. Piece data travels separately,
+through `PeerClient`.
+
 Everything here runs on the event loop.
 """
 
@@ -108,6 +112,7 @@ class SwarmConnections:
         self.tasks.supervise("the upkeep of peer connections", self._maintain)
 
     async def stop(self) -> None:
+        """Send `gone` on all connections, and close them."""
         for swarm in self._connected_swarms():
             self.leave_swarm(swarm)
         await cancel_and_wait(*self._opening.values())
@@ -148,6 +153,7 @@ class SwarmConnections:
         task.add_done_callback(lambda _: self._opening.pop(key, None))
 
     async def _open_in_turn(self, swarm: Swarm, endpoint: Endpoint) -> None:
+        """Connect to a peer, within the limit on concurrent attempts for the shares of one publisher."""
         attempts = self._attempts.setdefault(
             self.publisher(swarm), asyncio.Semaphore(ATTEMPTS_PER_PUBLISHER_MAX)
         )
@@ -382,7 +388,10 @@ class SwarmConnections:
             asyncio.get_running_loop().call_later(GOODBYE_SECONDS, connection.close)
 
     def reopen(self, swarm: Swarm) -> None:
-        """Close a swarm's connections without `gone`, so that peers reconnect and receive a new bitfield."""
+        """Close a swarm's connections without `gone`, so that peers reconnect and receive a new bitfield.
+
+        This is needed after losing pieces, because a `have` frame can only add pieces.
+        """
         for connection in list(swarm.connections.values()):
             connection.close()
 

@@ -148,12 +148,19 @@ class NextBody(Body):
 
 
 class PagesBody(Body):
-    """The body of `POST .../pages`. `pages` holds indexes into the page hashes of the manifest's root."""
+    """The body of `POST .../pages`. `pages` holds indexes into the page hashes of the manifest's root.
+
+    The response is a msgpack array with all of these pages, each compressed.
+    """
 
     pages: Annotated[list[_Count], Meta(min_length=1, max_length=PAGES_MAX)]
 
 
 class ListsBody(Body):
-    """The body of `POST .../lists`. `files` holds file numbers in the manifest."""
+    """The body of `POST .../lists`. `files` holds file numbers in the manifest.
+
+    The response is a msgpack array with the chunk lists of a prefix of `files`. An entry is empty if the peer
+    lacks that list.
+    """
 
     files: Annotated[list[_Count], Meta(min_length=1, max_length=LISTS_MAX)]

@@ -3,6 +3,9 @@
 The piece server, the control connections and the downloads share this state. Use it only on the event loop.
 
 A swarm without `names` exists only for a local streaming read, and serves no one.
+
+A swarm is identified by its group and its manifest id. Any member can publish any manifest id, so a lookup by
+id alone could leak content between groups.
 """
 
 from __future__ import annotations
@@ -82,6 +85,7 @@ class Swarm:
             driver.on_connected(connection.peer_id, connection.addresses, connection.have, connection.user)
 
     def record_connect_failure(self, peer_id: str, reason: str) -> None:
+        """Record why a connection to a peer failed. Only the latest failures are kept."""
         self.connect_failures[peer_id] = reason
         evict_oldest(self.connect_failures, CONNECT_FAILURES_MAX)
 
