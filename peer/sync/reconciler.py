@@ -1,5 +1,8 @@
 """The reconcile loop: plans every working copy whose situation may have changed, and runs its next step.
 
+A working copy runs at most one step at a time. Events from the trackers, scans and commands mark it as dirty.
+A step that fails is recorded as a `Failure`, and the planner skips it until its backoff has passed.
+
 Steps change a working copy's files and its merge base, so a command that must change them takes
 `WorkingCopies.suspended` or `LiveCopy.lock`. A scan updates only the status and the signature of index rows.
 """
@@ -164,6 +167,7 @@ class Reconciler:
     # --- events ---------------------------------------------------------------------------------
 
     def _view_changed(self, view: GroupView, share_ids: Collection[int] | None) -> None:
+        """Mark the affected working copies as dirty. `share_ids` is None if any share may have changed."""
         if share_ids is None:
             affected = [live for live in self._copies if live.copy.group == view.key]
             self.retry_waiting(affected)
@@ -194,7 +198,10 @@ class Reconciler:
             self._copies.mark_dirty(live)
 
     def retry_waiting(self, copies: Collection[LiveCopy] | None = None) -> int:
-        """Shorten the backoff of the steps that wait for a peer or a tracker. Return how many there are."""
+        """Shorten the backoff of the steps that wait for a peer or a tracker. Return how many there are.
+
+        `copies` defaults to all working copies that are backing off.
+        """
         count = 0
         for live in list(self._copies.backing_off) if copies is None else copies:
             for step_type, failure in list(live.failures.items()):
@@ -367,6 +374,7 @@ class Reconciler:
                 self._copies.on_vacated(copy.group, *before[:2])
 
     def _step_ended(self, live: LiveCopy) -> None:
+        """Mark a working copy as idle, and plan all working copies of its name again."""
         self._copies.running.discard(live)
         live.task = live.step = None
         for affected in (live, *self._copies.by_name(live.copy.group.name, live.copy.name)):

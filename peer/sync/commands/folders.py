@@ -46,6 +46,11 @@ LINK_POLL_SECONDS: Final = 2.0
 
 @dataclass(eq=False)
 class Folders:
+    """Manages the synced folders.
+
+    Methods must be called on the event loop. They raise `TrimaranError`, and `OSError` if a disk fails.
+    """
+
     _agent: TrackerAgent
     _store: Store
     _trash: Trash
@@ -273,7 +278,11 @@ class Folders:
     async def _apply_new_options(
         self, live: LiveCopy, folder: FolderConfig, previous: FolderConfig | None
     ) -> None:
-        """Make a working copy start afresh under a folder's new options, unless it runs an unchanged hook."""
+        """Make a working copy start afresh under a folder's new options.
+
+        This cancels its step, clears its failures, unpins it, and retries its skipped paths. Nothing is done
+        while it runs a hook whose command is unchanged.
+        """
         if previous is not None and previous.command == folder.command and isinstance(live.step, RunHook):
             return
         async with self._copies.suspended(live):
@@ -360,7 +369,11 @@ class Folders:
         return await asyncio.to_thread(relocation.is_same_folder, self._store.index, members, folder, path)
 
     async def move(self, folder: FolderConfig, moved: FolderConfig) -> FolderConfig:
-        """Continue a synced folder as `moved`, which has another path, and return that as saved."""
+        """Continue a synced folder as `moved`, which has another path, and return that as saved.
+
+        The directory is renamed, unless the user has already moved or copied it, or its link leads elsewhere
+        now.
+        """
         copies = self._copies
         async with self._lock, self._top_level.lock(folder.path), AsyncExitStack() as stack:
             if folder not in copies.all_folders():

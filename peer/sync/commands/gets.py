@@ -48,6 +48,12 @@ PROGRESS_SECONDS_MAX: Final = 0.5
 
 @dataclass(eq=False)
 class Gets:
+    """Implements the download commands by setting requests on working copies and waiting for their outcome.
+
+    Methods must be called on the event loop. They raise `TrimaranError`, and `OSError` if the home's disk is
+    full.
+    """
+
     _agent: TrackerAgent
     _downloads: Downloads
     _copies: WorkingCopies
@@ -118,6 +124,8 @@ class Gets:
             if live.download is not None:
                 live.download.set_limit(options.down_bytes_per_second)
                 self._tasks.start(self._copies.save_if_possible(live))
+        # Join the running download if it does everything that this command asks for. Otherwise replace its
+        # request.
         current_request = live.copy.request
         is_running = isinstance(live.step, Get) and live.step.version_id == version.version_id
         if not (isinstance(current_request, GetRequest) and is_running and _serves(current_request, request)):
@@ -307,7 +315,11 @@ class Gets:
         return None
 
     async def _give_up(self, live: LiveCopy, progress: Progress) -> None:
-        """Fail the waiting commands because no peer is sending. A download that has begun stays resumable."""
+        """Fail the waiting commands because no peer is sending.
+
+        If the download has a staging folder, its request is kept so that it can be resumed, but no retry is
+        scheduled. Otherwise the request is dropped.
+        """
         reason = progress.message or NO_PEER_ONLINE
         step = live.step or (failure.step if (failure := live.failures.get(Get)) else None)
         async with self._copies.suspended(live):

@@ -38,7 +38,11 @@ from trimaran.reports import OnProgress, ShareResult
 
 @dataclass(eq=False)
 class Shares:
-    """Implements `share` and `unshare`. Commands for the same group and name run one at a time."""
+    """Implements `share` and `unshare`. Commands for the same group and name run one at a time.
+
+    Methods must be called on the event loop. They raise `TrimaranError`, and `OSError` if the home's disk is
+    full.
+    """
 
     _agent: TrackerAgent
     _offers: Offers
@@ -113,7 +117,11 @@ class Shares:
         return queued[-1].expect_outcome() if queued else None
 
     async def unshare(self, group: str, name: str) -> int | None:
-        """Stop serving a share, and leave its files alone. Return the trackers' revision, if it changed."""
+        """Stop serving every working copy of a share, and leave its files alone.
+
+        Returns the trackers' revision, or None if only a queued request was dropped. Raises `NotFoundError`
+        if this device does not share the name.
+        """
         copies = self._copies
         async with copies.request_lock((group, name)):
             had_request = any(
@@ -148,6 +156,10 @@ class Shares:
         return self._agent.announcer.revision
 
     def _working_copy(self, group: GroupKey, name: str, path: Path) -> LiveCopy:
+        """Find or create the working copy to publish from.
+
+        A path that is in a replica, or has an unfinished download, is rejected.
+        """
         copies = self._copies
         copies.reject_replica(path)
         found = [live for live in copies.at(str(path)) if live.copy.group == group and live.name == name]
@@ -168,6 +180,10 @@ class Shares:
     async def _publish_or_queue(
         self, live: LiveCopy, request: ShareRequest, on_progress: OnProgress, *, is_offline: bool
     ) -> ShareResult:
+        """Publish now if a tracker is reachable.
+
+        Otherwise check the files, and save the request as queued.
+        """
         head = live.view.by_name(live.copy.name)
         if not is_offline:
             with suppress(UnavailableError):

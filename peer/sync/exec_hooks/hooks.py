@@ -25,6 +25,11 @@ _POLL_SECONDS_MAX: Final = 0.5
 
 @dataclass(eq=False)
 class Hooks:
+    """Starts hooks and checks as supervised processes, and waits for them.
+
+    It must be used on the event loop.
+    """
+
     _home: Home
     _lock: KeyedLocks = field(default_factory=KeyedLocks)
     # The working copies whose hook is executing, as opposed to waiting for its turn.

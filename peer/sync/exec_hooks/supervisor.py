@@ -31,7 +31,10 @@ class _Output:
         self.is_open = True  # False after the end of the file.
 
     def read(self, seconds: float) -> None:
-        """Wait up to `seconds` for output, and keep its tail."""
+        """Wait up to `seconds` for output, and keep its tail.
+
+        `is_open` becomes false at the end of the output.
+        """
         if select.select([self._pipe] if self.is_open else [], [], [], seconds)[0]:
             part = os.read(self._pipe, 1 << 20)  # This is enough to empty the pipe.
             self._tail, self.is_open = (self._tail + part)[-TAIL_BYTES:], bool(part)

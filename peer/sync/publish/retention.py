@@ -1,5 +1,7 @@
 """The publisher's half of the retention policy: finds the versions of a folder that no file's history needs.
 
+The trackers see no paths, so they rely on the author to say which recent versions are redundant.
+
 docs/decisions/file-history.md defines which versions are needed.
 """
 

@@ -64,7 +64,10 @@ class VersionSender:
         return pending.lineage is not None and pending.lineage.stamp < self.timeline(live)
 
     async def send_version(self, live: LiveCopy, manifest: Manifest, pending: PendingPublish) -> t.FileView:
-        """Save `pending`, and publish it. It stays saved unless the outcome is known."""
+        """Save `pending`, and publish it.
+
+        On a `TrimaranError`, `pending` stays saved unless the request definitely had no effect.
+        """
         copy = live.copy
         await asyncio.to_thread(self._store.save_manifest, manifest)
         async with live.lock:

@@ -198,7 +198,10 @@ def _database_issues(job: UpdateJob, plan: Plan) -> dict[str, PathIssue]:
 
 
 def _read_only_paths(job: UpdateJob, plan: Plan) -> dict[str, PathIssue]:
-    """Return the paths that a merge cannot create, and the sources of moves to them, which must not be trashed."""
+    """Return the paths that a merge cannot create, so that their files are not downloaded in vain.
+
+    The result includes the sources of moves to those paths, which would otherwise go to the trash.
+    """
 
     @cache
     def is_read_only(directory: str) -> bool:

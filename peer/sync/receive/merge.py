@@ -258,7 +258,11 @@ class Merger:
         }
 
     def _changes_to_revert(self, job: UpdateJob, tree: atomic.Tree, wanted: Tree) -> LocalChanges:
-        """Return what a mirror needs to revert local changes: the untracked paths and the hook's output."""
+        """Return what a mirror needs to revert local changes: the untracked paths and the hook's output.
+
+        If the version is unchanged, the result also tells how often each path has been trashed, so that the
+        plan can give up on a path that keeps changing.
+        """
         if job.policy is not Policy.MIRROR:
             return LocalChanges()
         copy = job.copy
@@ -351,5 +355,6 @@ def _has_false_size(item: TargetEntry, row: Row | None) -> bool:
 
 
 def _is_outdated(manifest: Manifest, path: str, row: Row) -> bool:
+    """Return whether a row is a file that the manifest lacks, or has with other content."""
     entry = manifest.find(path_in_share(path))
     return row.is_file and (entry is None or entry.file_hash != row.content)

@@ -176,7 +176,10 @@ class Receiver:
             return error.errno in _DISK_AWAY
 
     async def _bring_up_to_date(self, job: UpdateJob, download: Download) -> None:
-        """Fetch the manifest, and then plan, download and apply until the update has finished."""
+        """Fetch the manifest, and then plan, download and apply until the update has finished.
+
+        Another plan is needed if some files do not fit, or if local files change meanwhile.
+        """
         async with download.manifest_in_turn(job.copy.top) as manifest:
             await self._file_fetcher.reuse_unlisted(job, download, manifest)
             # Local changes follow a move only if a scan has found them, and their events may still be on the way.
@@ -195,6 +198,7 @@ class Receiver:
                     job.outdated_plans += 1
 
     async def _execute(self, job: UpdateJob, download: Download, work: Work) -> None:
+        """Download the files of a plan, and apply it in batches."""
         if job.is_two_way and work.rows:
             await self._tally_received_files(job, download)
             # From here on, local changes to other paths can be published.

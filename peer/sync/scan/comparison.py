@@ -1,4 +1,8 @@
-"""Compares a working copy on disk with its rows."""
+"""Compares a working copy on disk with its rows.
+
+Size, times and inode only decide whether a file is hashed again. Nothing relies on the result for integrity,
+because the store verifies every byte that it reads.
+"""
 
 from __future__ import annotations
 
@@ -339,7 +343,10 @@ def _ignore_unstored_modes(scanned: Scan, rows: Mapping[str, Row]) -> None:
 
 
 def _differences(scanned: Scan, rows: Mapping[str, Row]) -> dict[str, Change]:
-    """Return the paths at which a scan differs from the rows, by metadata alone."""
+    """Return the paths at which a scan differs from the rows, by metadata alone.
+
+    Deleted paths map to None.
+    """
     changes: dict[str, Change] = dict.fromkeys(rows.keys() - scanned.files.keys() - set(scanned.folders))
     for path in scanned.folders:
         if path not in rows or not rows[path].is_folder:

@@ -2,8 +2,8 @@
 
 A scan holds the working copy's lock, so it never sees a half-applied update. Its result is in `LiveCopy.local`.
 
-A working copy is *watched* if its last full scan began after reliable file system events had started. Its
-observation then stays current without another walk of the tree.
+A working copy is *watched* if its last full scan began after reliable file system events had started. Events
+then keep its observation current, so it needs full scans less often.
 """
 
 from __future__ import annotations
@@ -57,6 +57,8 @@ class _ScheduledScan:
 
 @dataclass(eq=False)
 class Scanner:
+    """Runs the scans of all working copies. Call it on the event loop; the disk is read in worker threads."""
+
     _store: Store
     _offers: Offers
     _copies: WorkingCopies
@@ -237,7 +239,11 @@ class Scanner:
         return self._copies.watched_since.get(folder, math.inf) <= live.local.scanned_at
 
     def _record(self, live: LiveCopy, found: Observation, started_at: float | None) -> None:
-        """Store a complete observation, and wake the reconciler. `started_at` is None after a partial scan."""
+        """Store a complete observation, and wake the reconciler. `started_at` is None after a partial scan.
+
+        In a folder that publishes, another scan is scheduled for the changes that have not settled. Other
+        folders need not wait for that.
+        """
         folder, now, local = live.synced_folder, time.monotonic(), live.local
         local.note_scan(found, started_at)
         if folder is not None and folder.publishes:

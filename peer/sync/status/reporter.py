@@ -85,7 +85,11 @@ class GroupSyncStatus(Struct, frozen=True):
     failure: str = ""  # Why no share can be synced, or "". If it is set, every share is reported as failed.
 
     def report(self) -> SyncReport:
-        """Encode the status as a report that is within the trackers' size limits."""
+        """Encode the status as a report that is within the trackers' size limits.
+
+        Notes go to the newest shares that are fetching or failed, and then to the newest unwanted shares.
+        Spans and `others` cover the remaining shares.
+        """
         if self.failure:
             return SyncReport(seen_revision=self.seen_revision, others="failed", reason=_line(self.failure))
         behind = [name for name, file in self.files.items() if file.sync_status in ("fetching", "failed")]
@@ -122,6 +126,7 @@ class GroupSyncStatus(Struct, frozen=True):
         )
 
     def _newest(self, names: Iterable[str], count: int) -> list[str]:
+        """Return the `count` most recently published shares among `names`, newest first."""
         return heapq.nlargest(count, names, key=lambda name: self.files[name].shared_at)
 
     def adds_to(self, sent: GroupSyncStatus) -> bool:
@@ -190,6 +195,7 @@ def _spans(files: list[ShareStatus]) -> tuple[list[SyncSpan], SyncStatus]:
 
 
 def _line(text: str) -> str:
+    """Make a reason printable, and truncate it to the length that the trackers accept."""
     return printable(text)[: limits.MESSAGE_CHARS_MAX]
 
 

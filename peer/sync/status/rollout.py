@@ -53,6 +53,11 @@ class DebouncedReason(Struct):
 
 @dataclass(eq=False)
 class Rollout:
+    """Recomputes the sync status of each group that has changed, and passes it to the `Reporter`.
+
+    It must be used on the event loop.
+    """
+
     _agent: TrackerAgent
     _copies: WorkingCopies
     _hooks: Hooks

@@ -41,7 +41,11 @@ class TransferReports:
     _reconciler: Reconciler
 
     def transfer_rows(self, reachability: str) -> list[Transfer]:
-        """Return a row for each working copy, queued share and download of a replica."""
+        """Return a row for each working copy, queued share and download of a replica.
+
+        `reachability` is copied into every row. A working copy that a synced folder has only planned has no
+        row.
+        """
         rows = [
             _download_row(download, str(download.staging_path))
             for download in self._downloads.active
@@ -246,5 +250,5 @@ def _with_uploads(row: Transfer, swarm: Swarm) -> Transfer:
 
 
 def _sorted(rows: list[Transfer]) -> list[Transfer]:
-    """Sort rows for display. Those without a version, such as queued shares, come last."""
+    """Sort rows by group, name and path. Those without a version, such as queued shares, come last."""
     return sorted(rows, key=lambda row: (not row.manifest_id, row.group, row.name, row.path))

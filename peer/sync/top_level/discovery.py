@@ -1,4 +1,8 @@
-"""Creates the working copies of synced folders, and notices when the disk of a group folder is away."""
+"""Creates the working copies of synced folders, and notices when the disk of a group folder is away.
+
+A folder that syncs one share is itself the working copy. A group folder contains a working copy for each
+share. It also has a metadata folder, whose absence means that its disk is unmounted.
+"""
 
 from __future__ import annotations
 
@@ -34,6 +38,10 @@ class TopLevel:
         self._agent.views.subscribe(self._view_changed)
 
     def _view_changed(self, view: GroupView, share_ids: Collection[int] | None) -> None:
+        """Create working copies for the shares that have changed.
+
+        None means that any share may have changed.
+        """
         for folder in self._copies.folders.values():
             if folder.group == view.key:
                 heads = view.shares.values() if share_ids is None else map(view.shares.get, share_ids)
