@@ -1,6 +1,9 @@
 """Obtains and renews this peer's credentials: a token for each group, and its certificate.
 
 `TrackerAgent` calls `renew_due` about once a second.
+
+A token is renewed halfway through its lifetime, or after `TOKEN_AGE_MS_MAX` if that is sooner. Tokens are
+saved in `SavedPermissions`, so transfers continue during a tracker outage until the tokens expire.
 """
 
 from __future__ import annotations

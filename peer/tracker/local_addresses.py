@@ -39,6 +39,7 @@ class LocalAddresses:
         self._resolved: dict[str, list[IpAddress]] = {}  # A DNS cache, by tracker host name.
 
     def forget_trackers(self) -> None:
+        """Clear the DNS cache, in case a tracker's address has changed."""
         self._resolved.clear()
 
     def urls(self) -> list[str]:

@@ -1,6 +1,9 @@
 """Finds an embedded tracker again after its IP address has changed.
 
 Addresses from the tracker, from other peers or from the local network are only hints; see docs/decisions/relay-and-roaming.md.
+
+The peer accepts an address only from a node whose key it already knows, or from the successor to which such a
+node has handed over.
 """
 
 from __future__ import annotations
