@@ -1,5 +1,9 @@
 """Authentication for the web UI: one-time login codes, bearer tokens, and a check of the client's OS user.
 
+The URL that `trimaran ui` prints contains a login code. The browser exchanges the code for a token, and keeps
+the token in the tab's session storage. Cookies are not used, because a browser sends the cookies of a host to
+every port, including the ports of other users' programs.
+
 Codes and tokens exist only in memory. After the server stops, any local user can bind its port and collect
 the tokens of open tabs, so a token must not outlive the server.
 
@@ -77,6 +81,7 @@ class WebUiAuth:
         return time.time() < self._tokens.get(hash_secret(token), _Validity()).expiry
 
     def operator_until(self, token: str) -> float:
+        """Return the Unix time until which a token may act as an operator."""
         return self._tokens.get(hash_secret(token), _Validity()).operator_until
 
     def revoke_credentials(self) -> None:

@@ -128,6 +128,7 @@ class Downloads:
             self._store.remove(f"problem/{shared}")
 
     def _other_prompts(self, shared: str, job: _Job) -> list[_Problem]:
+        """Return the unanswered prompts of a share, except any that is about the same files as `job`."""
         problems = self._problems.get(shared, [])
         return [problem for problem in problems if problem.is_prompt and problem.job.only != job.only]
 

@@ -101,6 +101,7 @@ class GroupDocuments:
         self._queue_change(_FULL_REFRESH)  # Replace the cached state when a tracker responds.
 
     async def _repeat(self, work: AsyncCallback) -> None:
+        """Run `work` in an endless loop, with exponential backoff after a `TrimaranError`."""
         failures = 0
         while True:
             try:

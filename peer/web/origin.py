@@ -1,8 +1,11 @@
 """Chooses the origin of the web UI and of the welcome page: a random host name and a loopback port.
 
-docs/decisions/web-ui.md explains why each start needs a new origin. Browsers resolve names below `.localhost`
-without DNS (RFC 6761, 6.3). The server must hold its port from before the name is revealed until the codes and
-tokens are gone.
+Each start needs a new origin. While the server is stopped, any local user can bind its port, and leave a
+service worker or a cached script in the browser, which would intercept the next login code at that origin.
+See docs/decisions/web-ui.md.
+
+Browsers resolve names below `.localhost` without DNS (RFC 6761, 6.3). The server must hold its port from
+before the name is revealed until the codes and tokens are gone.
 """
 
 from __future__ import annotations

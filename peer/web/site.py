@@ -111,6 +111,7 @@ def create_app(index_file: str, hostname: str, is_valid: Callable[[str], bool]) 
 
 
 async def _is_from_same_user(request: web.Request) -> bool:
+    """Return whether the request's connection is still open, and belongs to this process's OS user."""
     client, server = request.get_extra_info("peername"), request.get_extra_info("sockname")
     return bool(client and server) and await asyncio.to_thread(is_same_user, client[:2], server[:2])
 
@@ -118,6 +119,7 @@ async def _is_from_same_user(request: web.Request) -> bool:
 def _check_request(
     request: web.Request, hostname: str, is_valid: Callable[[str], bool]
 ) -> web.Response | None:
+    """Return an error response if the request's host, origin or token is not allowed, and otherwise None."""
     host = request.headers.get("Host", "")
     try:
         is_local = urlsplit(f"//{host}").hostname in (hostname, *_LOOPBACK_HOSTS)
@@ -138,6 +140,7 @@ def _check_request(
 
 
 def bearer_token(request: web.Request) -> str:
+    """Return the request's bearer token, or an empty string."""
     scheme, _, token = request.headers.get("Authorization", "").partition(" ")
     return token if scheme == "Bearer" else ""
 
