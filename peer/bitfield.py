@@ -96,6 +96,7 @@ class PieceCounts:
         self._planes: list[PieceSet] = []
 
     def add(self, mask: PieceSet) -> None:
+        """Increment the count of every piece in `mask`."""
         # Binary addition on all counts at once, from the lowest bit.
         planes, carry = self._planes, mask
         for level, plane in enumerate(planes):
@@ -107,6 +108,7 @@ class PieceCounts:
             planes.append(carry)
 
     def remove(self, mask: PieceSet) -> None:
+        """Decrement the count of every piece in `mask`. Each of those counts must be positive."""
         planes, borrow = self._planes, mask
         for level, plane in enumerate(planes):
             if not borrow:
@@ -121,6 +123,7 @@ class PieceCounts:
         return sum(((plane >> index) & 1) << level for level, plane in enumerate(self._planes))
 
     def at_least_one(self) -> PieceSet:
+        """Return the pieces whose count is not zero."""
         return reduce(or_, self._planes, 0)
 
     def rarest(self, among: PieceSet) -> tuple[int, PieceSet]:

@@ -234,6 +234,7 @@ def _character_bytes(text: str) -> int:
 
 
 def _is_boundary(path: str, entry_count: int) -> bool:
+    """Return whether a page ends at this path, if that gives it `entry_count` entries."""
     if entry_count < PAGE_ENTRIES_MIN:
         return False
     return (

@@ -361,6 +361,10 @@ async def _wait_for_exit_or_handover(home: Path, cluster: LocalCluster) -> None:
 
 @asynccontextmanager
 async def _supervised_tracker(home: Path, tasks: Supervisor) -> AsyncIterator[None]:
+    """Run the home's tracker inside the block.
+
+    The tracker is restarted whenever it exits, unless it has been replaced, or set aside as a clone.
+    """
     cluster: LocalCluster | None = await _start(home)
 
     async def run() -> None:

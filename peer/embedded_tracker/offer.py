@@ -1,5 +1,8 @@
 """A device's offer to run a tracker, and its join after an operator has approved the offer.
 
+The device generates the secret of a tracker invite itself, saves it in its home, and publishes only the hash.
+The secret therefore never travels between people.
+
 See docs/decisions/invites-and-devices.md. Only the device that asked can redeem the invite, because it must also
 present its login. A home without the saved secret never joins.
 """

@@ -8,6 +8,10 @@ The file URLs follow the web seed layout (BEP 19), and support range and conditi
 The server has its own port, separate from the peer protocol. It starts when the first link is created, or
 with the daemon if there are saved links. `PublicLinks` authorizes every request, and a running transfer is
 aborted as soon as its link may no longer be served.
+
+`PublicLinks.find` returns None for a link that is permanently invalid (404), and `group_if_servable` returns
+None for a link that may only be suspended (503). The user's files can change at any time, so their data must
+be read through the store, which verifies it.
 """
 
 from __future__ import annotations
@@ -154,6 +158,7 @@ class PublicLinkServer:
         await self._links.stop()
 
     def _abort_invalid_transfers(self) -> None:
+        """Reset the connections whose link may no longer be served."""
         for transport, link in list(self._transfers.items()):
             if self._links.group_if_servable(link) is None:
                 reset(transport)
@@ -205,6 +210,7 @@ class PublicLinkServer:
     async def _send_file(
         self, request: web.BaseRequest, link: PublicLink, group: GroupKey, entry: FileEntry
     ) -> web.StreamResponse:
+        """Send a file or the requested range of it, after evaluating the conditional headers."""
         size_bytes = entry.size_bytes
         etag = f'"{hashlib.sha256(link.secret.encode() + entry.file_hash).hexdigest()[:32]}"'
         headers = {

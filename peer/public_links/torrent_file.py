@@ -92,6 +92,7 @@ async def _hash_pieces(
 
 
 def _info_dictionary(link: PublicLink, manifest: Manifest, hashes: list[bytes]) -> dict[bytes, Any]:
+    """Return the torrent's info dictionary, whose SHA-1 is the info hash."""
     if not manifest.size_bytes:
         raise UsageError(
             f"{link.public_name} is empty, and a torrent needs content. No link was created.",

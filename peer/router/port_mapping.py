@@ -67,6 +67,7 @@ class PortMapping:
         self._on_address(address)
 
     async def run(self) -> None:
+        """Renew the mapping periodically, until cancelled."""
         while True:
             lease_seconds = self._mapping.seconds if self._mapping is not None else LEASE_SECONDS
             await asyncio.sleep(max(RENEW_SECONDS_MIN, min(RENEW_SECONDS, lease_seconds / 2)))

@@ -2,6 +2,8 @@
 
 This is a read-only node (BEP 43): it keeps no routing table and answers no queries. It uses the link's daily
 rendezvous key as the info hash, so the DHT learns this peer's address, but never the file's name or hash.
+
+Addresses from the DHT are untrusted, and the caller verifies them with a TLS handshake.
 """
 
 from __future__ import annotations

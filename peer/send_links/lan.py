@@ -2,6 +2,8 @@
 
 A peer's service name starts with the link's daily rendezvous key. The network learns that key, the peer's address,
 and that it runs Trimaran.
+
+The addresses found are untrusted, and the caller verifies them with a TLS handshake.
 """
 
 from __future__ import annotations

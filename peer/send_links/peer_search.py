@@ -55,6 +55,7 @@ class PeerSearch:
         await cancel_and_wait(*self._probes.values(), *self._visits)
 
     def start_discovery(self) -> None:
+        """Start the discovery methods, unless they are running."""
         if not self._visits:
             self._visits = [
                 asyncio.create_task(discover(self.keys, lambda: self.own_addresses, self.add_addresses))
@@ -90,6 +91,7 @@ class PeerSearch:
         return [address for address, peer_id in self._peer_at.items() if peer_id is None]
 
     def _probe_unknown(self) -> None:
+        """Drop the oldest unverified addresses beyond `ADDRESSES_MAX`, and start to probe the others."""
         discovered = [address for address in self._unknown_addresses() if address not in self.link_addresses]
         for oldest in discovered[:-ADDRESSES_MAX]:
             del self._peer_at[oldest]
@@ -99,6 +101,7 @@ class PeerSearch:
                 self._probes[address] = asyncio.create_task(self._probe(address))
 
     async def _probe(self, address: str) -> None:
+        """Connect to an address, and record the peer there if the TLS handshake succeeds."""
         try:
             host, port = host_and_port(address)
             async with asyncio.timeout(CONNECT_SECONDS_MAX):

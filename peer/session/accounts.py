@@ -172,6 +172,7 @@ class AccountSession:
         return Login.save(self._home.folder / _NEXT_LOGIN_FILE, pem)
 
     async def _save_cluster(self, user: str) -> None:
+        """Save the user that this home belongs to, and the addresses of all trackers of the cluster."""
         trackers = self.tracker_client().with_login(load_login(self._home.folder))
         cluster = HomeCluster(user=user, trackers=tuple(trackers.trackers))
         with contextlib.suppress(TrackerError):  # On failure, `_save_trackers` adds the other trackers later.

@@ -462,6 +462,7 @@ class Engine:
             driver.feed(ev.TrackersReachable())
 
     def _drivers(self, group: str, manifest_id: str = "") -> Iterator[DownloadDriver]:
+        """Yield the drivers of a group's downloads and range reads, optionally only those of one version."""
         for driver in self.drivers:
             if driver.group == group and manifest_id in ("", driver.swarm.manifest_id):
                 yield driver

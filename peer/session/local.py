@@ -175,6 +175,7 @@ class LocalSession(AccountSession):
         await self.start_engine(resume=True)
 
     def _trackers_for_engine(self) -> TrackerClient:
+        """Return a tracker client for the logged-in user. Raises `TrimaranError` if no user is logged in."""
         self._user_client = self.logged_in_client()
         return self._user_client
 

@@ -167,6 +167,10 @@ class Downloader:
         return self._session.add_torrent(self._params)
 
     def _wait(self, torrent: Any, is_reached: Callable[[Any], bool]) -> Any:
+        """Report progress until `is_reached(status)` is true, and return that status.
+
+        Raises `Stopped` if the download is asked to stop first.
+        """
         while not is_reached(status := torrent.status()):
             self._raise_errors(status)
             self._report(Running(progress=_progress(self._name, status)))
@@ -271,6 +275,7 @@ def _file_sizes(target: Path) -> dict[str, int]:
 
 
 def _sync(folder: Path) -> None:
+    """Flush all files and directories below `folder` to disk."""
     for path, _, names in os.walk(folder):
         for name in names:
             descriptor = os.open(Path(path, name), os.O_RDONLY | os.O_NOFOLLOW)

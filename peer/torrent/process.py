@@ -63,6 +63,10 @@ async def _result(process: Process, request: Download, on_progress: OnProgress) 
 
 
 async def _stop(process: Process) -> None:
+    """Ask the subprocess to exit by closing its stdin.
+
+    If it does not exit within `END_SECONDS_MAX`, this kills it and raises `TimeoutError`.
+    """
     assert process.stdin is not None
     process.stdin.close()
     try:
