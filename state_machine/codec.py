@@ -1,4 +1,8 @@
-"""Encodes and decodes Raft log entries: a command with its caller and request id, as MessagePack."""
+"""Encodes and decodes Raft log entries: a command with its caller and request id, as MessagePack.
+
+`caller`, `request_id` and `request_hash` feed the idempotency cache. An entry with an empty `request_id`
+bypasses that cache.
+"""
 
 from __future__ import annotations
 
@@ -53,6 +57,7 @@ def decode(data: bytes) -> Entry | RuleRejection:
 
 
 def _cluster_version_in(data: bytes) -> int | None:
+    """Return the cluster version of an entry that could not be decoded, or None if it has none."""
     try:
         _command, _caller, _request_id, _request_hash, cluster_version, *_ = msgspec.msgpack.decode(
             data, type=list

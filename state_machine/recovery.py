@@ -1,4 +1,8 @@
-"""Disaster recovery: prepares a state from a data directory or a snapshot as the start of a new cluster."""
+"""Disaster recovery: prepares a state from a data directory or a snapshot as the start of a new cluster.
+
+The old cluster may have continued after the state was saved. The new cluster therefore skips ahead in
+revisions and version numbers, and revokes the old tokens.
+"""
 
 from __future__ import annotations
 

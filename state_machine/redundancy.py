@@ -183,6 +183,7 @@ def _weak_view(
     copy_counter: CopyCounter, name: str, version: File, severity: _Severity, held: list[File]
 ) -> WeakVersion:
     """Describe a weak version. Unless it is gone, it must be one of the `held` versions."""
+    # This is the newest version that can be downloaded now, or 0 if there is none.
     last_held = max(
         (candidate.number for candidate in held if copy_counter.is_online(name, candidate)), default=0
     )

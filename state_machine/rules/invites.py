@@ -89,7 +89,10 @@ def require_invite_permission(state: State, invite_type: InviteType, subject: st
 
 @rule
 def create_invite(state: State, command: CreateInvite, draft: Draft) -> Any:
-    """Store an invite, and return it as JSON, so that a repeated request reports the same expiry."""
+    """Store an invite, and return it as JSON, so that a repeated request reports the same expiry.
+
+    A user's command has an `actor`. The command of an operator or a node has an `issuer` instead.
+    """
     grant, issuer = command.grant, command.issuer
     require_invite_permission(state, grant.type, grant.subject, command.actor)
     if (
@@ -220,6 +223,7 @@ def remove_lost_peer(state: State, command: RecoverUser, draft: Draft) -> None:
 
 @rule
 def revoke_invite(state: State, command: RevokeInvite, draft: Draft) -> dict[str, int]:
+    """Revoke one invite, or all invites of a scope, with the join requests that were made with them."""
     subject, wanted_id = invite_subject(command.invite_type, command.group, command.actor), command.invite_id
     require_invite_permission(state, command.invite_type, subject, command.actor)
     is_all = wanted_id == ALL and command.invite_type != "key"  # An access key may be named "all".
@@ -242,6 +246,7 @@ def revoke_invite(state: State, command: RevokeInvite, draft: Draft) -> dict[str
 
 @rule
 def revoke_all_invites(state: State, command: RevokeAllInvites, draft: Draft) -> None:
+    """Revoke the invites of every type as part of a CA rotation. A planned one keeps the access keys."""
     types = GRANTS.keys() - {"key"} if command.is_planned else GRANTS.keys()
     remove_invites(state, draft, state.all_invites(*types), command.token_expiry_ms)
     # A removed node that stores an operator's key still controls the cluster, and may even have run this rotation.

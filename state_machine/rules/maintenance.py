@@ -131,6 +131,7 @@ def record_ca(state: State, command: RecordCa, draft: Draft) -> None:
 
 @rule
 def raise_cluster_version(state: State, command: RaiseClusterVersion, draft: Draft) -> None:
+    """Raise the cluster version. A node that does not support the new version stops instead."""
     if command.cluster_version > CLUSTER_VERSION_MAX:
         raise UnsupportedClusterVersionError(command.cluster_version)
     state.cluster_version = max(state.cluster_version, command.cluster_version)

@@ -1,6 +1,9 @@
 """Rules that redeem account, group, device and tracker invites.
 
 A failed redemption neither uses up the invite nor creates an account.
+
+A group or device invite that is used up, expired or revoked gets the same error as one that never existed, so
+the error reveals nothing about a group or user.
 """
 
 from __future__ import annotations
@@ -104,6 +107,7 @@ def register_with_invite(state: State, command: RegisterWithInvite, draft: Draft
 
 
 def _admit(state: State, draft: Draft, invite: Invite[GroupGrant], user: str, at_ms: int) -> Any:
+    """Count one use of a group invite, and add the user as a member or add a join request."""
     grant, group = invite.grant, invite.grant.group
     uses_left = grant.uses - invite.used - 1  # Never negative, because the last use removes the invite.
     if uses_left:

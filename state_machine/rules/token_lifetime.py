@@ -15,7 +15,10 @@ from state_machine.state.state import State
 
 
 def group_token_lifetime(state: State, group: str) -> int:
-    """Return the group's token lifetime in seconds, or 0 if the nodes' setting applies."""
+    """Return the group's token lifetime in seconds, or 0 if the nodes' setting applies.
+
+    The lifetime that the group has chosen takes precedence over the default of a self-hosted cluster.
+    """
     row = state.groups.get(group)
     chosen_seconds = 0 if row is None else row.settings.token_lifetime_seconds
     return chosen_seconds or _default_seconds(state)
@@ -35,6 +38,7 @@ def last_token_expiry_ms(state: State, group: str, token_expiry_ms: int) -> int:
     A command's `token_expiry_ms` covers only the node's `token_seconds`. The group's lifetime is added here,
     because it may change between the proposal and the application of the command.
     """
+    # If the group has changed its lifetime, this is when the last token from before the change expires.
     earlier_ms = state.earlier_token_expiries.get(group)
     # The sum counts both lifetimes although a token has only one. That errs on the late side, which is safe.
     expiry_ms = token_expiry_ms + group_token_lifetime(state, group) * 1000

@@ -84,6 +84,7 @@ def nodes_with_permissions(state: State) -> set[str]:
 
 
 def _invites_of_nodes(state: State) -> list[tuple[str, Invite[AnyGrant]]]:
+    """Return the invites that nodes have issued, each with the id of its node."""
     return [
         (invite.issuer.node_id, invite)
         for scope in (TrackerGrant.scope(), AccountGrant.scope())
@@ -102,6 +103,7 @@ def record_invited(state: State, draft: Draft, user: str) -> None:
 
 
 def may_invite_new_users(state: State, user: str) -> bool:
+    """Return whether this user's group invites can currently create accounts."""
     if not _is_closed(state) or user in _owners(state):
         return True
     return any(_was_appointed(member, owner) for member, owner in _shared_groups(state, user))
@@ -124,6 +126,7 @@ def may_see_group(state: State, user: str, group: str) -> bool:
 
 
 def sees_all_groups(state: State, user: str) -> bool:
+    """Return whether the user may list every group of the cluster."""
     is_key = is_key_user(user) and user not in state.users  # This includes revoked keys.
     return not is_key and not is_uninvited(state, user)
 

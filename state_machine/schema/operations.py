@@ -244,7 +244,10 @@ class Route:
 
 
 def _request_field(field: FieldInfo) -> tuple[str, Any, Any]:
-    """Return (name, type, options) for a field as a client sends it."""
+    """Return (name, type, options) for a field as a client sends it.
+
+    If the field is annotated with `InRequest(T)`, the type is the stricter T.
+    """
     stricter = [note.type for note in getattr(field.type, "__metadata__", ()) if isinstance(note, InRequest)]
     options = msgspec.field(  # type: ignore[call-overload]
         default=field.default, default_factory=field.default_factory, name=field.encode_name

@@ -142,6 +142,7 @@ class IdempotencyCache:
             self.floor_ms = max(self.floor_ms, watermark_ms)
 
     def _evict_oldest(self) -> None:
+        """Evict the oldest request of the largest queue, and raise its caller's watermark."""
         # Of equally large queues, `index` finds the first, so all nodes evict the same request.
         request = self._queues[self._queue_bytes.index(max(self._queue_bytes))].popleft()
         del self._by_key[request.key]

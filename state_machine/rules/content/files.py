@@ -90,6 +90,7 @@ def check_file_name(name: str, field: str) -> None:
 
 
 def check_publish_fields(command: PublishVersion) -> None:
+    """Validate the fields of a `PublishVersion`. Raises `RuleError`."""
     check_file_name(command.name, "name")
     check_hash(command.manifest_id, "manifest_id")
     check_limit(command.size_bytes, "size_bytes", 0, limits.FILE_SIZE_BYTES_MAX)

@@ -1,5 +1,9 @@
 """Version numbering, and the retention policy for a file's history.
 
+A file name and version number must never refer to two different contents. A group therefore remembers the
+last number of each name that is no longer in use. When there are too many such names, the lowest numbers are
+merged into one floor for all new names.
+
 docs/decisions/version-numbers.md and docs/decisions/file-history.md have the rules. Versions are pruned only when
 a new version is published.
 
@@ -34,6 +38,7 @@ def mark_name_used(state: State, group: str, name: str) -> None:
 
 
 def mark_name_unused(state: State, group: str, name: str, number: int) -> None:
+    """Remember the last version number of a name that is no longer in use."""
     state.last_numbers.put(group, name, number)
     remembered = state.last_numbers.rows(group)
     if len(remembered) <= limits.FREE_NAMES_PER_GROUP_MAX:

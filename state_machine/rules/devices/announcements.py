@@ -169,6 +169,7 @@ def _announced_swarm_entries(
 
 
 def _item_drop_reason(state: State, user: str, fact: SwarmUpdate) -> DropReason | None:
+    """Return why an item of an announcement is invalid, or None."""
     if state.members.get(fact.group, user) is None:
         return DropReason.NOT_A_MEMBER
     if state.newest_version_with_manifest(fact.group, fact.name, fact.manifest_id) is None:

@@ -156,6 +156,8 @@ def acknowledge_revocations(state: State, command: AcknowledgeRevocations, draft
 def claim_run(state: State, command: ClaimRun, draft: Draft) -> dict[str, int]:
     """Return the run that now owns the peer's key. Two concurrent runs reveal a cloned home directory.
 
+    A run is one lifetime of the daemon, and is identified by the revision at which it began.
+
     `peer.run` is the owner of the key. A running daemon that sees another run own its key sends its own
     `run`, and that owner as `later_run`. `peer.copy_run` is the latest run that was found to be a clone: the
     runs after `peer.run`, up to and including `copy_run`, learn from it that they are clones.
@@ -191,6 +193,7 @@ def renew_peers(state: State, command: RenewPeers, draft: Draft) -> None:
 
 @rule
 def expire_peers(state: State, command: ExpirePeers, draft: Draft) -> None:
+    """End the leases that were not renewed in the meantime."""
     for peer_id, counter in command.peers:
         if state.leases.get(peer_id) == counter:
             end_lease(state, peer_id, command.at_ms)

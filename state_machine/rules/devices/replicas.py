@@ -2,6 +2,10 @@
 
 A *claim* is a replica's commitment to store a file from one version on. The replica may delete the file once
 the trackers have granted its *release*.
+
+There is no central scheduler. Each replica claims the under-replicated files that it finds (see
+`CopyCounter`), and these rules grant only the claims that are needed. The log also serializes releases, so
+two replicas can never both delete a file in reliance on the other's copy.
 """
 
 from __future__ import annotations
@@ -29,6 +33,7 @@ _ROWS_PER_VERSION: Final = 8
 
 @rule
 def put_replica(state: State, command: PutReplica, draft: Draft) -> None:
+    """Add the actor's peer as a replica. An admin's replica is accepted at once, and any other is pending."""
     group, peer_id, user = command.group, command.peer_id, command.actor
     is_admin = require_trusted_member(state, group, user).is_admin
     require_own_peer(state, peer_id, user)
@@ -75,6 +80,7 @@ def _accept(state: State, draft: Draft, command: PutReplica | AcceptReplica, rep
 
 @rule
 def remove_replica(state: State, command: RemoveReplica, draft: Draft) -> None:
+    """Remove a replica. Members may remove their own, and admins may remove any."""
     group, peer_id = command.group, command.peer_id
     require_member(state, group, command.actor)
     replica = _find_replica(state, group, peer_id)
@@ -91,6 +97,8 @@ def remove_replica(state: State, command: RemoveReplica, draft: Draft) -> None:
 @rule
 def change_claims(state: State, command: ChangeClaims, draft: Draft) -> Any:
     """Return the names of the files whose claim or release was granted, and the names that were deferred.
+
+    `command.claims` has pairs of a file name and the number of the first version to store.
 
     A name is deferred when the command's work budget is exhausted, and the replica then asks again. The first
     name is never deferred. A name in none of the three lists was rejected.
@@ -147,6 +155,7 @@ def change_claims(state: State, command: ChangeClaims, draft: Draft) -> Any:
         if copy_counter.is_over_replicated(peer_id, name):
             state.claims.drop(key, name)
             released.append(name)
+    # The replica also reports which removed files it stores, each by the revision of its removal.
     for revision, is_held in command.removed:
         record_holder(state, command, revision, is_held=is_held)
     return {"claimed": claimed, "released": released, "deferred": deferred}
@@ -159,6 +168,7 @@ def _rows_of_history(state: State, group: str, name: str, replica_count: int) ->
 
 
 def require_own_peer(state: State, peer_id: str, user: str) -> None:
+    """Raise `RuleError` unless the peer is bound to the user."""
     if (peer := state.peers.get(peer_id)) is None or peer.user != user:
         raise RuleError(Error.NOT_YOUR_PEER, user=user, peer_id=peer_id)
 

@@ -22,7 +22,10 @@ from .replicas import require_own_peer
 
 @rule
 def put_sync_report(state: State, command: PutSyncReport, draft: Draft) -> bool:
-    """Store or remove a report. Return False, and change nothing, if the row was written after `after_revision`."""
+    """Store or remove a report. Return False, and change nothing, if the row was written after `after_revision`.
+
+    This check prevents a delayed report from overwriting a newer report.
+    """
     group, peer_id, report = command.group, command.peer_id, command.report
     require_member(state, group, command.actor)
     require_own_peer(state, peer_id, command.actor)
