@@ -10,6 +10,7 @@ from typing import Any
 
 @contextmanager
 def signal_handlers(handlers: Mapping[signal.Signals, Callable[..., Any]]) -> Iterator[None]:
+    """Install the handlers for the `with` block, and restore the previous ones afterwards."""
     before = {number: signal.signal(number, handler) for number, handler in handlers.items()}
     try:
         yield

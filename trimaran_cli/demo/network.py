@@ -108,6 +108,10 @@ class Network:
         return node.id
 
     def wait_for_election(self, old_leader: str) -> Trackers:
+        """Wait until the other nodes have elected a leader, and return the cluster's status.
+
+        Raises `UnavailableError` after `ELECTION_SECONDS_MAX`.
+        """
         deadline = time.monotonic() + ELECTION_SECONDS_MAX
         while time.monotonic() < deadline and not self._is_stopping.wait(0.1):
             with suppress(TrimaranError):

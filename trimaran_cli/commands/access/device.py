@@ -171,7 +171,10 @@ def _possibly_added_by(removed: OwnDevice, devices: list[OwnDevice]) -> list[Own
 
 
 def _note_trackers(out: Output, device: str, trackers: dict[str, str]) -> None:
-    """Explain how to evict a stolen tracker."""
+    """Explain how to evict a stolen tracker.
+
+    The advice is conditional, because the removed device may have run any of the user's `trackers`, or none.
+    """
     named = " or ".join(f"{node} ({url})" for node, url in trackers.items())
     node = next(iter(trackers)) if len(trackers) == 1 else "NODE"
     out.note(
