@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import sys
 from asyncio.subprocess import DEVNULL, PIPE, Process
+from contextlib import suppress
 from importlib.util import find_spec
 from typing import Final
 
@@ -63,15 +64,12 @@ async def _result(process: Process, request: Download, on_progress: OnProgress) 
 
 
 async def _stop(process: Process) -> None:
-    """Ask the subprocess to exit by closing its stdin.
-
-    If it does not exit within `END_SECONDS_MAX`, this kills it and raises `TimeoutError`.
-    """
+    """Ask the subprocess to exit by closing its stdin, and kill it if it does not within `END_SECONDS_MAX`."""
     assert process.stdin is not None
     process.stdin.close()
     try:
-        async with asyncio.timeout(END_SECONDS_MAX):
-            await process.wait()
+        with suppress(TimeoutError):  # It must not replace the result of the download.
+            await asyncio.wait_for(process.wait(), END_SECONDS_MAX)
     finally:
         if process.returncode is None:
             process.kill()
