@@ -139,6 +139,18 @@ class PrivatePaths:
                     blocked[step.path] = _IN_THE_WAY
         return blocked
 
+    def exposed_by_move(self, source: str, target: str) -> str | None:
+        """Return a private file that may become publishable if `source` moves to `target`, or None. Raises OSError."""
+        ignores = ignores_of(self._copy, self._folder)
+        is_directory = stat.S_ISDIR((self._copy.folder / source).lstat().st_mode)
+        for path, is_folder in self._walk(source) if is_directory else [(source, False)]:
+            if is_folder or not (self.is_private_file(path) or ignores.covers(path)):
+                continue
+            moved = target + path.removeprefix(source)
+            if not (self._exact.is_private(moved, is_folder=False) or ignores.covers(moved)):
+                return path
+        return None
+
     def may_capture(self, link: str, target: str) -> bool:
         """Whether a link could lead later writes to a private path into a publishable file.
 

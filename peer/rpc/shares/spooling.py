@@ -20,7 +20,7 @@ import msgspec
 from cluster.api import types as t
 from peer.errors import require_valid_name, translate_system_error
 from peer.home.records import ShareRequest, WorkingCopy
-from peer.paths import check_name, covering_path, parent_of
+from peer.paths import check_name, covering_path, parent_of, path_in_share
 from peer.rpc.folders import default_parent
 from peer.rpc.host import Host, Seconds, handles
 from peer.rpc.shares import conflicts, files, replica_wait
@@ -29,6 +29,7 @@ from peer.storage import sqlite_files
 from peer.storage.atomic import PROCESS_UMASK, Tree, rename_new
 from peer.storage.trash import Trash, make_trash
 from peer.storage.unsafe_paths import first_unsafe_path, git_markers_above, reject_group_folder, reject_homes
+from peer.sync.private_paths import private_paths_of
 from peer.sync.state import metadata
 from peer.sync.state.copies import LiveCopy
 from trimaran import reports as r
@@ -156,7 +157,9 @@ async def delete_file(host: Host, live: LiveCopy, path: str) -> None:
 
 async def move_path(host: Host, live: LiveCopy, path: str, new_path: str) -> None:
     """Move a synced file or directory within its working copy, replacing nothing. Raises `TrimaranError` and `OSError`."""
-    copy, index = live.copy, (await host.engine()).store.index
+    copy, store, folder = live.copy, (await host.engine()).store, live.synced_folder
+    if folder is None:
+        raise _not_synced_error(path)
     await _check_new_path(host, copy, path)
     await _check_new_path(host, copy, new_path)
     if covering_path(new_path, [path]):
@@ -164,8 +167,14 @@ async def move_path(host: Host, live: LiveCopy, path: str, new_path: str) -> Non
     source, target = f"{copy.top}/{path}", f"{copy.top}/{new_path}"
 
     def move(_: Trash) -> None:
-        if not any(covering_path(known, [source]) for known in index.rows_around(copy, [source])):
+        if not any(covering_path(known, [source]) for known in store.index.rows_around(copy, [source])):
             raise _not_synced_error(path)
+        if private := private_paths_of(store, copy, folder).exposed_by_move(source, target):
+            raise DeniedError(
+                f"This would publish {path_in_share(private)}, which is ignored, excluded or secret. Nothing was changed.",
+                code="private-path",
+                hint="Move that file out of the folder first.",
+            )
         root = copy.folder / source
         moved = [root, *root.rglob("*")]
         # A relative link that changes its place could lead out of the share.

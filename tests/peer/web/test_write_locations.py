@@ -10,7 +10,7 @@ from typing import Any
 import aiohttp
 import pytest
 
-from testkit.files import paths_below
+from testkit.files import paths_below, write
 from testkit.peers.devices import Device, Devices
 from testkit.peers.web_ui import WebUiClient
 
@@ -161,3 +161,13 @@ async def test_a_symbolic_link_is_restored_from_the_trash(
     status, _ = await web_ui.ask("POST", "/api/do/ui.restore", json={"id": row["id"], "beside": True})
     assert status == 200
     assert any(path.is_symlink() for path in target.glob("restored-*/**/*"))
+
+
+async def test_a_move_publishes_no_private_file(ana: Device, web_ui: WebUiClient, home_folder: Path) -> None:
+    paths = ("config/prod.yml", "config/a", "hr/pay.csv", "hr/b", "photos/.DS_Store", "photos/c")
+    site = write(home_folder / "site", dict.fromkeys(paths, "text") | {".trimaranignore": "/hr/pay.csv"})
+    await ana.sync.add("boats/site", site, exclude=["config/prod.yml"])
+    move = {"group": "boats", "name": "site", "new_path": "moved"}
+    for path in ("config", "hr"):
+        assert await error_code(web_ui, "ui.move", path=path, **move) == "private-path"
+    assert (await web_ui.ask("POST", "/api/do/ui.move", json=move | {"path": "photos"}))[0] == 200
