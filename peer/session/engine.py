@@ -248,6 +248,7 @@ class Engine:
         self.tasks.supervise("the upkeep of the history store", self.cleaner.keep_absorbing)
         self.tasks.supervise("the cleanup of streaming reads", self.readings.run_cleanup)
         self.tasks.supervise("the check of public links", self.public_links.run_revalidation)
+        self.tasks.supervise("the check of linked files", self.public_links.run_file_checks)
         self.tasks.supervise("the saving of public links", self.public_links.setting.run_autosave)
         await self.agent.start()
         self.sync.reconciler.start()

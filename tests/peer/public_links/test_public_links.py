@@ -448,4 +448,23 @@ async def test_a_link_to_one_file_lasts_as_long_as_its_content(
     else:
         await ana.unshare("boats/site", force=True)
     await eventually(lambda: status(http, link.url), lambda found: found == 404)
-    assert all(listed.reason for listed in await ana.links.list())
+    await eventually(ana.links.list, lambda links: not links)
+    await ana.share(write(site, offer="first"), force=True)
+    assert await status(http, link.url) == 404
+
+
+async def test_a_link_to_one_file_survives_the_pruning_of_everything_that_its_device_had(
+    devices: Devices, ana: Device, http: aiohttp.ClientSession, tmp_path: Path
+) -> None:
+    ben = await devices.add("ben")
+    await ben.share(site := write(tmp_path / "site", offer="first", notes="1"))
+    await ana.sync.add("boats/site", tmp_path / "anas")
+    await ana.until_sync(lambda folder: folder.present)
+    await ana.links.create("boats/site/offer")
+    await ana.stop()
+    await ben.share(write(site, notes="22"), replace=True)
+    await ben.rm("boats/site@1")
+    await ana.start()
+    await until(lambda: (tmp_path / "anas/notes").read_text() == "22")
+    (link,) = await ana.links.list()
+    await eventually(lambda: status(http, link.url), lambda found: found == 200)
