@@ -7,6 +7,7 @@ These checks depend on the Unicode version, so they run in the service. The stat
 from __future__ import annotations
 
 import functools
+import re
 import unicodedata
 from typing import Final
 
@@ -60,7 +61,9 @@ def _word_fault(word: str) -> str | None:
 
 
 def _skeleton(name: str) -> str:
-    return unicodedata.normalize("NFD", unicodedata.normalize("NFD", name).translate(_prototypes()))
+    skeleton = unicodedata.normalize("NFD", unicodedata.normalize("NFD", name).translate(_prototypes()))
+    # A dot above can be invisible on these letters, and so can a repeated mark (UTS 39, section 5.4).
+    return re.sub(r"(?<=[ijl])\u0307+|([\u0300-\u036f])(?=\1)", "", skeleton)
 
 
 @functools.cache

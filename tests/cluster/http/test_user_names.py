@@ -56,6 +56,8 @@ async def test_invisible_characters_and_mixed_scripts_are_rejected(trackers: Tra
     [
         ("cop", CYRILLIC_COP),
         ("Ana", "ana"),
+        ("tim", "ti\u0307m"),
+        ("zoé", "zoé\u0301"),
         ("Alice", "AIice"),
         ("ana", "\u0251na"),
         ("BEH", "\u0412\u0415\u041d"),
