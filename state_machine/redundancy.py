@@ -153,6 +153,10 @@ class RiskAssessment:
                 holders=[
                     copy_counter.holder_view(peer_id, name, version) for peer_id in holders[:NAMES_SHOWN_MAX]
                 ],
+                awaited=[
+                    Device(**copy_counter.device_fields(peer_id))
+                    for peer_id in copy_counter.awaited_peers(name, version)[:NAMES_SHOWN_MAX]
+                ],
                 has_parts=swarm.leechers > 0,
             )
 

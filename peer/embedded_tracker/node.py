@@ -204,7 +204,11 @@ def tracker_report(home: Path, nodes: Mapping[str, bool]) -> str:
         )
     folder, is_alone = config.folder, len(nodes) == 1
     if (last := tracker_last_contact(home)) is None:
-        sentences = ["No other member has contacted this device's tracker yet."]
+        sentences = [
+            "This device runs one of them."
+            if len(nodes) > 1
+            else "No other member has contacted this device's tracker yet."
+        ]
     else:
         sentences = [f"Members last contacted this device's tracker on {format_time(last)}."]
     if is_alone and last is not None and not folder.handover():

@@ -40,6 +40,7 @@ class _Fault(NamedTuple):
     fix: str
     # Whether a member's device can help by offering to run a tracker. That is not offered if the trackers are servers.
     needs_tracker: bool = False
+    is_degraded: bool = False  # Whether the trackers are already making up for one that is offline.
 
 
 async def tracker_redundancy_problem(host: Host, nodes: list[t.NodeView]) -> _Fault | None:
@@ -57,13 +58,18 @@ async def tracker_redundancy_problem(host: Host, nodes: list[t.NodeView]) -> _Fa
     cluster = await asyncio.to_thread(load_cluster, host.options.home_folder)
     is_on_devices = has_own or (cluster is not None and cluster.is_in_a_home)
     if offline := next((node for node in voters if not node.reachable), None):
-        reason = f"tracker {offline.id} at {_host_of(offline)} is offline, so sync works now, but needs all the others"
+        reason = f"tracker {offline.id} at {_host_of(offline)} is off already, and sync now works without it"
         if is_on_devices:
             lost = command_line("device lost", "USER/DEVICE")
-            return _Fault(reason, f"Start it. If its device is lost, run{where}: {lost}")
+            return _Fault(
+                reason,
+                f"This ends when it is back. Only if it is lost for good, run{where}: {lost}",
+                is_degraded=True,
+            )
         return _Fault(
             reason,
             f"Start it. If it is permanently lost, run `{command_line('cluster remove', offline.id)}`{where} and invite a new one: {invite}",
+            is_degraded=True,
         )
     if stalled := next((node for node in voters if node.disk == "stalled"), None):
         return _Fault(
@@ -102,7 +108,8 @@ async def group_redundancy(host: Host, group: str) -> r.RedundancyStatus:
     async with host.account() as account:
         trackers = account.trackers.with_timeout(RISK_SECONDS_MAX)
         nodes, risk = (await trackers.status()).nodes, await trackers.show_risk(group)
-    return _redundancy(group, risk, await tracker_redundancy_problem(host, nodes))
+    folders = await (await host.current_session()).synced_folders()
+    return _redundancy(group, risk, await tracker_redundancy_problem(host, nodes), folders)
 
 
 async def redundancy_by_group(
@@ -111,23 +118,27 @@ async def redundancy_by_group(
     """Return the redundancy of each group. `of_trackers` is the result of `tracker_redundancy_problem`."""
     found = []
     with suppress(TrimaranError):  # The rest of the status is useful without this report.
+        folders = await (await host.current_session()).synced_folders()
         async with host.account() as account:
             for group in names[:GROUPS_CHECKED_MAX]:
                 risk = await account.trackers.with_timeout(RISK_SECONDS_MAX).show_risk(group)
-                found.append(_redundancy(group, risk, of_trackers))
+                found.append(_redundancy(group, risk, of_trackers, folders))
     return found
 
 
-def _redundancy(group: str, risk: t.RiskResponse, of_trackers: _Fault | None) -> r.RedundancyStatus:
+def _redundancy(
+    group: str, risk: t.RiskResponse, of_trackers: _Fault | None, folders: list[r.SyncFolder]
+) -> r.RedundancyStatus:
     needs_tracker = of_trackers is not None and of_trackers.needs_tracker
     if of_trackers is not None and needs_tracker:
         of_trackers = of_trackers._replace(fix=_add_tracker_hint(group, risk))
+    which = "one more" if of_trackers is not None and of_trackers.is_degraded else "a"
     return r.RedundancyStatus(
         group=group,
         files=risk.files,
         at_risk=risk.at_risk,
-        durability=_durability(group, risk),
-        availability=_answer("Does sync continue if a device is off?", of_trackers),
+        durability=_durability(group, risk, folders),
+        availability=_answer(f"Does sync continue if {which} device is off?", of_trackers),
         replication=_replication(group, risk) if risk.replicas else None,
         replicas=msgspec.convert(risk.replicas, list[r.Replica], from_attributes=True),
         tracker_offers=msgspec.convert(risk.tracker_offers, list[r.TrackerOffer], from_attributes=True),
@@ -141,8 +152,25 @@ def _answer(question: str, fault: _Fault | None) -> r.SafetyAnswer:
     return r.SafetyAnswer(question=question, answer="no", reason=fault.reason, next_step=fault.fix)
 
 
-def _durability(group: str, risk: t.RiskResponse) -> r.SafetyAnswer:
+def _durability(group: str, risk: t.RiskResponse, folders: list[r.SyncFolder]) -> r.SafetyAnswer:
     question = f"Are the files of {group} safe if a device is lost?"
+    for folder in folders:
+        # The trackers know nothing of unpublished changes. In the other states, those are about to be published.
+        is_held_up = folder.sync_state not in (
+            r.SyncState.UP_TO_DATE,
+            r.SyncState.SYNCING,
+            r.SyncState.WAITING,
+        )
+        if (
+            folder.group == group
+            and folder.mode in ("two-way", "send-only")
+            and folder.unpublished
+            and is_held_up
+        ):
+            reason = f"this device has changes to {folder.name} that are not published"
+            return _answer(
+                question, _Fault(reason, f"Its synced folder says why: {command_line('sync list')}")
+            )
     share = risk.most_at_risk
     if share is None:
         return _answer(question, None)
@@ -162,7 +190,14 @@ def _durability(group: str, risk: t.RiskResponse) -> r.SafetyAnswer:
 def _copy_problem(group: str, share: ShareAtRisk) -> _Fault:
     """Return why a share would not survive the loss of a device."""
     name = share.name
-    sync_it = f"Sync all of it on another device: {command_line('sync add', group)}"
+    sync_it = f"Sync it on another device: {command_line('sync add', f'{group}/{name}')}"
+    if share.has_parts:
+        sync_it = "Select all of its files on a device that leaves some out, or sync it on one more device."
+    if awaited := format_names([device_label(device) for device in share.awaited]):
+        return _Fault(
+            f"the latest changes to {name} wait for {awaited}",
+            "They are copied when such a device is online again.",
+        )
     if absent := [device_label(holder) for holder in share.holders if not holder.counts]:
         devices = format_names(absent)
         return _Fault(f"{name} depends on {devices}, not seen for over a day", f"Start {devices}.")

@@ -16,7 +16,7 @@ const DURABILITY = {
   yes: "Files are safe if a device is lost.",
   soon: "The latest changes are being copied.",
   probably: "Files are probably safe if a device is lost.",
-  no: "Some files have no second copy.",
+  no: "Some files may have no second copy.",
 };
 const AVAILABILITY = { yes: "Sync continues if a device is off.", no: "Sync may pause if a device is off." };
 const ANSWERS = {

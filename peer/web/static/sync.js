@@ -37,6 +37,7 @@ const STATES = {
   waiting: { tone: "waiting", icon: "clock", text: "Waiting" },
   syncing: { tone: "moving", icon: "sync", text: "Syncing…" },
   sending: { tone: "moving", icon: "up", text: "Sending" },
+  unsent: { tone: "", icon: "clock", text: "Others are offline" },
   partial: { tone: "waiting", icon: "warning", text: "Some files not synced" },
   skipped: { tone: "", icon: "close", text: "Not synced" },
   "up-to-date": { tone: "good", icon: "done", text: "Up to date" },
@@ -76,7 +77,10 @@ function stateOf(folder) {
   }
   const hasOnlineReceiver =
     isSending(folder) && folder.waiting_for.some((device) => !device.endsWith("(offline)"));
-  return isIdle && hasOnlineReceiver ? "sending" : folder.sync_state;
+  if (isIdle && hasOnlineReceiver) {
+    return "sending";
+  }
+  return folder.sync_state === "up-to-date" && isSending(folder) ? "unsent" : folder.sync_state;
 }
 
 export function SyncState({ folders }) {

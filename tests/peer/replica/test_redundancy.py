@@ -281,3 +281,12 @@ async def test_a_save_on_a_device_with_selective_sync_causes_no_alarm(crew: Crew
 
     write(sites["ben"], notes="one and two")
     await until(has_spread)
+
+    await cho.stop()
+    write(sites["ana"], notes="one, two and three")
+    await says(crew, "No: the latest changes to site wait for cho/cho.")
+    await cho.start()
+    await says(crew, "is lost? Yes.")
+    await ana.sync.pause("boats/site")
+    write(sites["ana"], draft="only here")
+    await says(crew, "No: this device has changes to site that are not published.")
