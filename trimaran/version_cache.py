@@ -33,6 +33,7 @@ from trimaran.reports import CachedVersion
 PROTECTED_SECONDS: Final = 86_400  # A version is never evicted this soon after a use.
 FILES: Final = "files"
 RECORD: Final = "record"
+WITHDRAWN: Final = "withdrawn"  # A marker beside the record. Only a pinned call returns such a version.
 STAGING: Final = "staging"
 BUILDING: Final = "building"  # A version's directory before it is complete.
 
@@ -58,7 +59,7 @@ class VersionRecord(Struct, frozen=True):
     chunked_hashes: list[
         bytes
     ]  # The files whose chunk lists the home keeps, so that later versions can reuse them.
-    encoded_files: bytes  # Few callers need `files`, so it is decoded separately.
+    encoded_files: bytes  # Listings do not need `files`, so it is decoded separately.
 
     def files(self) -> list[CachedFile]:
         return msgspec.msgpack.decode(self.encoded_files, type=list[CachedFile])
@@ -92,33 +93,33 @@ class VersionCache:
     def version_directory(self, group: str, name: str, number: int, manifest_id: str) -> Path:
         return self.share_directory(group, name) / f"{number}-{manifest_id[:32]}"
 
-    def find(self, group: str, name: str, number: int | None) -> Path | None:
-        """Return the files of a cached version, or of the highest one if `number` is None, and mark it as used."""
-
-        def recency(record: Path) -> tuple[int, float]:
-            # A number occurs twice only if the group was deleted and created again.
-            return int(record.parent.name.partition("-")[0]), record.stat().st_mtime
-
-        with suppress(FileNotFoundError):
-            records = self.share_directory(group, name).glob(f"{number or '[0-9]*'}-*/{RECORD}")
-            if newest := max(records, key=recency, default=None):
-                return self.use(newest.parent)
+    def find(self, group: str, name: str, number: int | None) -> StoredVersion | None:
+        """Return a complete version, and mark it as used. None selects the highest that is not known to be withdrawn."""
+        directories = self.share_directory(group, name).glob(f"{number or '[0-9]*'}-*")
+        for directory in sorted(directories, key=lambda path: -int(path.name.partition("-")[0])):
+            if (number or not (directory / WITHDRAWN).exists()) and (version := self.use(directory)):
+                return version
         return None
 
-    def use(self, directory: Path) -> Path | None:
-        """Mark a version's directory as used, and return its files, or None if it is not cached."""
-        # The cache may be missing, or read-only as in a container image.
+    def use(self, directory: Path) -> StoredVersion | None:
+        """Mark a version as used, and return it. None if it is not cached, or if a file is missing or has another size."""
+        # The cache may be missing, or read-only as in a container image. Images do not preserve times either.
         with suppress(OSError), self._locked(fcntl.LOCK_SH):
             os.utime(directory)
-        return directory / FILES if (directory / FILES).is_dir() else None
+        with suppress(FileNotFoundError, msgspec.DecodeError):
+            version, root = _load(directory), str(directory / FILES)
+            if all(
+                os.lstat(f"{root}/{file.path}").st_size == file.size_bytes for file in version.record.files()
+            ):
+                return version
+        return None
 
     def versions(self, share: Path | None = None) -> list[StoredVersion]:
         """Return all versions, or those in one share's directory, least recently used first."""
         found = []
         for path in self._root.glob(f"{share.name if share else '*'}/[0-9]*/{RECORD}"):
             with suppress(FileNotFoundError, msgspec.DecodeError):
-                record = msgspec.msgpack.decode(path.read_bytes(), type=VersionRecord)
-                found.append(StoredVersion(path.parent, path.parent.stat().st_mtime, record))
+                found.append(_load(path.parent))
         return sorted(found, key=lambda version: version.used_at)
 
     def evict(self, budget_bytes: int) -> None:
@@ -162,6 +163,11 @@ class VersionCache:
         with (self._root / "lock").open("a+b") as lock:
             fcntl.flock(lock, operation)
             yield
+
+
+def _load(directory: Path) -> StoredVersion:
+    record = msgspec.msgpack.decode((directory / RECORD).read_bytes(), type=VersionRecord)
+    return StoredVersion(directory, directory.stat().st_mtime, record)
 
 
 def remove_read_only(directory: Path) -> None:

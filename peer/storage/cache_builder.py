@@ -15,6 +15,7 @@ from cluster.api.types import FileView
 from peer.chunks import SMALL_BYTES_MAX
 from peer.manifest import FileEntry, Manifest
 from peer.storage.atomic import Tree
+from trimaran.ownership import reject_foreign_owner
 from trimaran.version_cache import (
     BUILDING,
     FILES,
@@ -53,6 +54,9 @@ class CacheBuilder:
 
     def begin(self, others: Iterable[StoredVersion]) -> dict[int, bytes]:
         """Link the files that other versions have, and return the hashes of the rest by their number in the manifest."""
+        # The cache may be a link to a disk that other users can read.
+        self._directory.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        reject_foreign_owner(self._directory.parent)
         remove_read_only(self._building)
         self._root.mkdir(parents=True)
         known = {
@@ -70,12 +74,15 @@ class CacheBuilder:
 
     def finish(self, staging: Path) -> None:
         """Add the durable files in `staging`, which are named by hash, and move the version into place."""
-        modes: dict[
-            bytes, bool
-        ] = {}  # Hard links share their mode, which the first entry with each hash decides.
+        # Hard links share their mode, so content that is needed in both modes is copied once.
+        added: dict[tuple[bytes, bool], Path] = {}
         for entry in self._manifest.files.pick(self._missing):
-            may_link = modes.setdefault(entry.file_hash, entry.executable) == entry.executable
-            self._add(entry, staging / entry.file_hash.hex(), may_link=may_link)
+            if twin := added.get((entry.file_hash, entry.executable)):
+                self._add(entry, twin, may_link=True)
+            else:
+                may_link = (entry.file_hash, not entry.executable) not in added
+                self._add(entry, staging / entry.file_hash.hex(), may_link=may_link)
+            added[entry.file_hash, entry.executable] = self._root / self._path_of(entry)
         # Links come last, and `Tree` follows none, so that nothing is written through one.
         with Tree(self._root) as tree:
             for folder in self._manifest.empty_folders:
@@ -87,7 +94,7 @@ class CacheBuilder:
             Path(parent).chmod(0o555)
             sync_folder(Path(parent))
         write_durably(self._building / RECORD, msgspec.msgpack.encode(self._record()))
-        remove_read_only(self._directory)  # The user may have deleted only its files.
+        remove_read_only(self._directory)  # It exists if it is damaged.
         self._building.rename(self._directory)
         sync_folder(self._directory.parent)
         remove_read_only(staging)

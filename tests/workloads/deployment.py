@@ -238,7 +238,9 @@ class Deployment:
     def add_server(self, name: str) -> Device:
         """Return a device without a daemon, whose environment has an access key."""
         device = self._new_device(name)
-        device.cli.variables["TRIMARAN_KEY"] = self.owner.cli.answer("key", "create", GROUP, name)["key"]
+        device.cli.variables["TRIMARAN_KEY"] = self.owner.cli.answer("key", "create", GROUP, "--name", name)[
+            "key"
+        ]
         return device
 
     def kill_tracker(self) -> None:

@@ -9,11 +9,11 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from trimaran import reports as r
-from trimaran.errors import TrimaranError, UnavailableError
+from trimaran.errors import TrimaranError, UnavailableError, UnfinishedError
 from trimaran.home import home_for_group, nested_homes
 from trimaran.rpc.method import RpcNamespace, RpcTransport, rpc
 from trimaran.values import parse_shared_name, split_version, strip_scheme
-from trimaran.version_cache import VersionCache
+from trimaran.version_cache import FILES, VersionCache
 
 
 class Cache(RpcNamespace):
@@ -49,16 +49,19 @@ def find_or_fetch(
     name, number = split_version(typed_name)
     cache = VersionCache(home_for_group(home, group))
     with _disk_errors():
-        if number is not None and (path := cache.find(group, name, number)):
-            return path
+        if number is not None and (cached := cache.find(group, name, number)):
+            return cached.directory / FILES
     try:
         return Path(connect()._fetch(group, name, number, on_progress))
-    except UnavailableError as error:
+    except (UnavailableError, UnfinishedError) as error:
         with _disk_errors():
-            if (path := cache.find(group, name, number)) is None:
+            if (cached := cache.find(group, name, number)) is None:
                 raise
-        warnings.warn(f"Using the newest cached version of {group}/{name}. {error.message}", stacklevel=3)
-        return path
+        message = (
+            f"Using the cached {group}/{name}@{cached.record.version}, which may be outdated: {error.message}"
+        )
+        warnings.warn(message, stacklevel=3)
+        return cached.directory / FILES
 
 
 @contextmanager

@@ -15,14 +15,17 @@ from typing import Final
 from cluster.api import types as t
 from cluster.api.tasks import cancel_and_wait, finish_in_thread
 from peer.download.download import Download
+from peer.download.errors import share_label
 from peer.rpc import offline
 from peer.rpc.host import Count, Host, handles
 from peer.rpc.shares.versions import read_history
 from peer.storage.cache_builder import CacheBuilder, unmodified_files
 from peer.storage.index import ContentLocation, FileStatus
 from trimaran import reports as r
+from trimaran.errors import ConflictError
+from trimaran.hints import command_line
 from trimaran.rpc.cache import Cache
-from trimaran.version_cache import BUILDING, FILES, STAGING, StoredVersion, VersionCache
+from trimaran.version_cache import BUILDING, FILES, STAGING, WITHDRAWN, StoredVersion, VersionCache
 
 PROGRESS_SECONDS: Final = 0.5
 LINK_SOURCES_MAX: Final = 8  # The most recently used versions in which unchanged files are looked for.
@@ -39,28 +42,47 @@ async def fetch(host: Host, group: str, name: str, number: Count | None, on_prog
     if not await asyncio.to_thread(cache.use, directory):
         async with engine.lock(("cache", group, name)):
             if not await asyncio.to_thread(cache.use, directory):  # Another call may have added it meanwhile.
-                await _download(host, cache, version, directory, on_progress)
+                await _download(host, cache, version, directory, on_progress, is_pinned=number is not None)
     return str(directory / FILES)
 
 
 async def _download(
-    host: Host, cache: VersionCache, version: t.FileView, directory: Path, on_progress: r.OnProgress
+    host: Host,
+    cache: VersionCache,
+    version: t.FileView,
+    directory: Path,
+    on_progress: r.OnProgress,
+    *,
+    is_pinned: bool,
 ) -> None:
     engine = await host.engine()
     key, staging = engine.agent.credentials.require_group(version.group), directory.with_name(STAGING)
-    manifest = await engine.downloads.fetch_manifest(version, engine.timings.give_up_seconds)
     cached = await asyncio.to_thread(cache.versions, directory.parent)
-    others = [other for other in cached if other.record.group_id == key.id][-LINK_SOURCES_MAX:]
+    if any(other.record.group_id != key.id for other in cached):
+        raise ConflictError(
+            f"The cache has {share_label(version)} of an earlier group with the same name. Nothing was downloaded.",
+            code="group-replaced",
+            hint=f"If you trust the new group: {command_line('cache clear', in_use=True)}",
+        )
+    is_offline = await offline.is_outage_confirmed(host)
+    listed = await _still_listed(host, version, cached) if cached and not is_offline else []
+    patience_seconds = engine.timings.give_up_seconds
+    if cached and not is_pinned and (is_offline or not version.seeders):
+        patience_seconds = (
+            engine.timings.unavailable_seconds
+        )  # The caller can use an earlier version meanwhile.
+    manifest = await engine.downloads.fetch_manifest(version, patience_seconds)
     builder = CacheBuilder(version, key.id, manifest, directory)
-    missing = await finish_in_thread(builder.begin, others)
+    missing = await finish_in_thread(builder.begin, cached[-LINK_SOURCES_MAX:])
     # Versions that have expired since the last download make room for this one.
     await _evict(host, cache)
     try:
         async with engine.downloads.open(key, version, staging, account="sync") as download:
+            download.give_up_seconds = download.missing_pieces_seconds = patience_seconds
             reporting = asyncio.create_task(_report_progress(download, on_progress))
             try:
                 await download.fetch_manifest()
-                download.reusable = await _reusable_files(host, version, others)
+                download.reusable = await asyncio.to_thread(_locate_files, listed[-LINK_SOURCES_MAX:])
                 await download.fetch_files(missing, _leave_staged)
             finally:
                 await cancel_and_wait(reporting)
@@ -87,24 +109,25 @@ async def _report_progress(download: Download, on_progress: r.OnProgress) -> Non
         await asyncio.sleep(PROGRESS_SECONDS)
 
 
-async def _reusable_files(
-    host: Host, version: t.FileView, others: list[StoredVersion]
-) -> dict[bytes, list[ContentLocation]]:
-    if not others or await offline.is_outage_confirmed(host):
-        return {}
-    listed = {
-        (found.version, found.manifest_id) for found in await read_history(host, version.group, version.name)
+async def _still_listed(host: Host, version: t.FileView, cached: list[StoredVersion]) -> list[StoredVersion]:
+    """Return the cached versions of a share that the trackers list, and mark those that may have been withdrawn."""
+    history = await read_history(host, version.group, version.name)
+    known, listed = {(found.version, found.manifest_id) for found in history}, []
+    for other in cached:
+        if (other.record.version, other.record.manifest_id) in known:
+            listed.append(other)
+        elif history[-1].withdrawn_revision:
+            with suppress(FileNotFoundError):
+                await asyncio.to_thread((other.directory / WITHDRAWN).touch)
+    return listed
+
+
+def _locate_files(versions: list[StoredVersion]) -> dict[bytes, list[ContentLocation]]:
+    return {
+        file.file_hash: [ContentLocation(None, str(path), FileStatus.CHANGED, file.size_bytes)]
+        for version in versions
+        for file, path in unmodified_files(version)
     }
-
-    def locate() -> dict[bytes, list[ContentLocation]]:
-        return {
-            file.file_hash: [ContentLocation(None, str(path), FileStatus.CHANGED, file.size_bytes)]
-            for other in others
-            if (other.record.version, other.record.manifest_id) in listed
-            for file, path in unmodified_files(other)
-        }
-
-    return await asyncio.to_thread(locate)
 
 
 async def _evict(host: Host, cache: VersionCache) -> None:

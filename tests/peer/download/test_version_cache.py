@@ -7,9 +7,11 @@ import os
 import time
 from pathlib import Path
 
+import pytest
+
 import trimaran
 from testkit.files import read, write
-from testkit.peers.devices import Device, Devices, fails
+from testkit.peers.devices import Device, Devices, fails, fast
 from testkit.waiting import until
 from trimaran.reports import Progress
 from trimaran.version_cache import PROTECTED_SECONDS
@@ -47,6 +49,7 @@ async def test_versions_are_separate_and_share_what_is_unchanged(devices: Device
     assert read(first) == read(model) and (first / "logs").is_dir()
     assert await uploaded_bytes(ana) < 9 * MIB
     modes = [(first / path).stat().st_mode & 0o777 for path in (".", "bin", "bin/run", "vocab")]
+    assert first.parents[1].stat().st_mode & 0o077 == 0
     assert modes == [0o555, 0o555, 0o555, 0o444]
 
     await ben.restart()
@@ -132,3 +135,28 @@ async def test_the_library_words_its_hints_as_keyword_arguments(devices: Devices
     )
     assert "`replace=True`" in error.hint and "`to=`" in error.hint
     assert " -" not in " ".join(error.__notes__)
+
+
+async def test_a_damaged_version_is_downloaded_again(devices: Devices, tmp_path: Path) -> None:
+    ana = await devices.add("ana")
+    await ana.share(model := write(tmp_path / "model", weights="1", vocab="abc"))
+    directory = await cached(ana, "boats/model@1")
+    directory.chmod(0o755)
+    (directory / "weights").unlink()
+    assert read(await cached(ana, "boats/model@1")) == read(model)
+
+
+async def test_an_unavailable_version_falls_back_to_one_that_is_not_withdrawn(
+    devices: Devices, tmp_path: Path
+) -> None:
+    ana, ben = await devices.add("ana"), await devices.add("ben", timings=fast(give_up_seconds=5))
+    for weights in ("good", "poisoned"):
+        await ana.share(write(tmp_path / "model", weights=weights), replace=True)
+        await cached(ben, "boats/model")
+    await ana.share(write(tmp_path / "model", weights="fixed"), replace=True)
+    await ana.rm("boats/model@2")
+    await ana.stop()
+    with pytest.warns(UserWarning, match="Using the cached boats/model@1"):
+        assert read(await cached(ben, "boats/model")) == {"weights": b"good"}
+    with pytest.raises(trimaran.errors.UnfinishedError):
+        await cached(ben, "boats/model@3")
