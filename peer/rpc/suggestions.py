@@ -12,8 +12,10 @@ from contextlib import suppress
 from pathlib import PurePath
 from typing import Any, Final
 
+from peer.home.account import signed_in_user
 from peer.rpc.admin import groups, members
 from peer.rpc.host import Host
+from state_machine.schema.names import is_key_user
 from trimaran.errors import TrimaranError
 from trimaran.formatting import format_names
 from trimaran.hints import command_line
@@ -29,6 +31,9 @@ def closest_name(typed: str, names: Collection[str]) -> str | None:
         return None
     by_folded = {name.casefold(): name for name in names}
     matches = difflib.get_close_matches(typed.casefold(), by_folded, n=1)
+    matches = matches or [
+        name for name in by_folded if name.startswith(f"{typed.casefold()} ")
+    ]  # A first name.
     return by_folded[matches[0]] if matches else None
 
 
@@ -59,6 +64,8 @@ async def _group_hint(host: Host, group: str, own: list[str], hint: str) -> str:
         return f"Did you mean {match}? {hint}".strip() if match else hint
     match = match or closest_name(group, [view.name for view in await groups.list_groups(host, own=False)])
     create = f"To create a new group: {command_line('group create', group)}"
+    if is_key_user(signed_in_user(host.home.folder) or ""):
+        return f"This access key is for {format_names(own)}."
     if match:
         return f"Did you mean {match}? {create}"
     return f"Your groups are: {format_names(own)}. {create}" if own else hint

@@ -72,6 +72,8 @@ def _loop(console: Console, background: MenuSession, dispatch: Dispatch) -> None
                 continue
             try:
                 _run_command(console, questions, choices[number - 1](questions), dispatch)
+            except KeyboardInterrupt:  # At a prompt, Ctrl-C cancels only the choice.
+                console.print()
             except TrimaranError as error:  # A prompt could not fetch its list.
                 Output().error(error)
         except GoBackError:

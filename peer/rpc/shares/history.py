@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import functools
 import re
 import time
 from collections import Counter, defaultdict
@@ -114,22 +115,26 @@ def _describe_versions(engine: Engine, versions: Sequence[t.FileView]) -> list[r
     """Return an entry for each version of a share. Blocks."""
     entries = {version.version: _history_entry(version, []) for version in versions}
     for step in _steps(engine, versions):
-        entries[step.version.version] = _history_entry(step.version, _by_deleted_directory(step))
+        entries[step.version.version] = _history_entry(step.version, _by_directory(step))
     return list(entries.values())
 
 
-def _by_deleted_directory(step: _Step) -> list[r.Difference]:
-    """Return a step's own changes, in which a directory that was deleted as a whole stands for its files."""
-    changes: dict[str, r.Difference] = {}
+def _by_directory(step: _Step) -> list[r.Difference]:
+    """Return a step's own changes, in which a directory that was deleted or renamed stands for its files."""
+    has_path = functools.cache(step.manifest.has_path)
+    changes = {}
     for change in step.own:
-        path = change.path
-        if change.change == "removed":
-            outermost_first = reversed(with_ancestors([path]))
-            path = next(
-                (outer for outer in outermost_first if outer in changes or not step.manifest.has_path(outer)),
-                path,
+        summarized, old_path = change, change.old_path or change.path
+        if change.change in ("removed", "renamed"):
+            gone = next(
+                (outer for outer in reversed(with_ancestors([old_path])) if not has_path(outer)), old_path
             )
-        changes.setdefault(path, replace(change, path=path))
+            below = old_path.removeprefix(gone)
+            if change.path.endswith(below):
+                summarized = replace(
+                    change, path=change.path.removesuffix(below), old_path=change.old_path and gone
+                )
+        changes[summarized.change, summarized.path] = summarized
     return list(changes.values())
 
 

@@ -128,7 +128,6 @@ export function Group({
           isInFolder
             ? { text: "A folder…", onClick: () => folderPicker.current.click() }
             : { text: "A folder, or a large file…", onClick: () => setDialog("share") },
-          { text: "New folder…", onClick: () => setDialog("new-folder") },
         ]}><${Icon} name="plus"/>Share<//>
         <input ref=${picker} type="file" multiple hidden onChange=${sharePicked}/>
         ${isInFolder && html`<input ref=${folderPicker} type="file" webkitdirectory hidden onChange=${sharePicked}/>`}`
@@ -136,6 +135,7 @@ export function Group({
     ${!isOffline && html`<${Safety} group=${group} files=${files}/>`}
     <div class="tab-line"><${Tabs} group=${group} tab=${tab}/>
       ${folder && html`<button class="plain" onClick=${() => setOpened(itemOfShare(folder))}><${Icon} name="clock"/>Versions</button>`}
+      ${tab === "files" && mayShare && html`<button class="plain" onClick=${() => setDialog("new-folder")}><${Icon} name="folder"/>New folder</button>`}
       ${offersSync && html`<button class="plain" onClick=${() => setDialog("sync")}><${Icon} name="sync"/>Sync</button>`}
       ${summarized.length > 0 && html`<a class="sync-link" href=${routeTo("sync")}><${SyncState} folders=${summarized}/></a>`}</div>
     <${Notes} group=${group.name} rows=${rows} problems=${problems}/>

@@ -180,7 +180,7 @@ export function NewFolderDialog({ group, parent, onClose }) {
   };
   return html`<${Dialog} title=${`New folder in ${parent.at(-1) ?? group}`} onClose=${onClose}>
     <form onSubmit=${submit}>
-      <label>Name of the new folder<input value=${name} onInput=${(event) => setName(event.target.value)}/></label>
+      <label>Name of the new folder<input autofocus value=${name} onInput=${(event) => setName(event.target.value)}/></label>
       ${error && html`<${ErrorNote} error=${error}/>`}
       <div class="buttons"><button type="button" onClick=${onClose}>Cancel</button>
         <button class="main" disabled=${busy || !name.trim()}>Create</button></div></form><//>`;

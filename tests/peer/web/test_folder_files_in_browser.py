@@ -43,7 +43,6 @@ async def test_move_link_delete_and_restore(devices: Devices, browser: Browser, 
         "Drafts/2.txt": "2",
     }
     anas, bens = write(home_folder / "anas", files), home_folder / "bens"
-    (anas / "Final").mkdir()
     await ana.sync.add("boats/Campaign", anas)
     await ben.sync.add("boats/Campaign", bens)
     await arrives(bens / "notes.txt", "notes")
@@ -55,6 +54,10 @@ async def test_move_link_delete_and_restore(devices: Devices, browser: Browser, 
     assert await (await page.request.get(url)).text() == "notes"
     await click(page, "Done")
 
+    await click(page, "New folder")
+    await page.get_by_role("dialog").wait_for()
+    await page.keyboard.type("Final\n")
+    await page.get_by_role("row", name="Final").wait_for()
     for name, moved in (("brief.md", "brief.md"), ("Logo", "Logo/a.svg")):
         dialog = await choose(page, name, "Move…")
         await dialog.get_by_role("button", name="Final").wait_for()
@@ -77,7 +80,12 @@ async def test_move_link_delete_and_restore(devices: Devices, browser: Browser, 
     await arrives(bens / "notes.txt", "notes")
 
     await page.get_by_role("link", name="Changes").click()
-    for change in ("Ana restored notes.txt", "Ben deleted notes.txt", "Ana deleted Drafts"):
+    for change in (
+        "Ana restored notes.txt",
+        "Ben deleted notes.txt",
+        "Ana deleted Drafts",
+        "Ana renamed Logo to Final/Logo",
+    ):
         await page.get_by_text(change, exact=True).wait_for()
     await assert_accessible(page)
     await take_screenshot(page, "changes")

@@ -661,8 +661,7 @@ async def test_what_is_dropped_or_created_in_a_folder_stays_in_its_share(
             "Input.dispatchDragEvent", {"type": kind, "x": box["x"], "y": box["y"], "data": data}
         )
     await page.locator("input[webkitdirectory]").set_input_files(write(tmp_path / "picked", one="one"))
-    await button(page, "Share").click()
-    await page.get_by_role("menuitem", name="New folder").click()
+    await button(page, "New folder").click()
     await page.get_by_label("Name of the new folder").fill("created")
     await button(page, "Create").click()
 

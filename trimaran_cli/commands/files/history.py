@@ -56,7 +56,9 @@ def log(shared: SharedPath, /, *, common: CommonOptions = DEFAULTS) -> None:
         for change in history.changes
     ]
     columns = ("VERSION", "WHEN", "SIZE", "AVAILABLE", "COPIES", "CHANGE", "MESSAGE")
-    common.output.result_table(history.changes, columns, rows, empty=f"{shared} has no versions.")
+    common.output.result_table(
+        history.changes, columns, rows, empty=f"{shared} has no versions. Check the spelling of the path."
+    )
     common.output.note(*history.warnings)
 
 
