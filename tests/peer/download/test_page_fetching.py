@@ -74,6 +74,7 @@ async def test_the_pages_of_another_group_are_not_reused(
     ana = await devices.add("ana")
     for path in PATHS[:1100]:
         (tmp_path / "own/data" / path).mkdir(parents=True)
+    await ana.call(lambda client: client.groups.create("board"))
     await ana.share(tmp_path / "own/data", "board")
     bait = Manifest.of("folder", [*manifest_of(PATHS[-1:]).files, *map(FolderEntry, PATHS[:1100])])
     await mal.publish("data", bait)

@@ -174,6 +174,7 @@ async def test_a_synced_folder_is_blocked_after_the_session_has_ended(
 
 async def test_a_failed_share_says_that_it_has_created_its_group(devices: Devices, tmp_path: Path) -> None:
     ada = await devices.add("ada")
+    await ada.call(lambda client: client.groups.delete("boats"))
     (tmp_path / "data").mkdir()
     (tmp_path / "data/.env").write_text("secret")
     with pytest.raises(TrimaranError, match="The group crew was created"):

@@ -52,6 +52,8 @@ def folder_of_two_pieces(path: Path) -> Path:
 
 async def share_with_manifest(devices: Devices, ana: Device, path: Path, group: str) -> Manifest:
     """Share a path, and return its manifest. A missing group is created."""
+    if group not in [view.name for view in await ana.call(lambda client: client.groups.list())]:
+        await ana.call(lambda client: client.groups.create(group))
     manifest_id = (await ana.share(path, group)).manifest_id
     status, body = await (await raw_member(devices, "ana", group)).request(ana, manifest_id, "manifest")
     assert status == 200

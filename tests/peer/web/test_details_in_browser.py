@@ -229,7 +229,7 @@ async def test_restore_versions_and_resolve_conflicts(
     await shown.get_by_text("the good text").wait_for()
     await shown.get_by_role("button", name="Restore: version 1").click()
     await page.get_by_role("button", name="Restore", exact=True).click()
-    await shown.get_by_text("Restored version 1").wait_for()
+    await shown.get_by_text("ana restored notes.txt").wait_for()
     await until(lambda: has("notes.txt", "the good text"), 60)
     if WANTS_SCREENSHOTS:
         for boats, message in ((1, "First light"), (3, "With the whole fleet")):

@@ -66,15 +66,15 @@ def test_invalid_command_fails_without_prompting(
     assert "[y/N]" not in capsys.readouterr().err
 
 
-def test_deleting_a_group_or_creating_a_mistyped_one_needs_confirmation(ana: Person, tmp_path: Path) -> None:
+def test_deleting_a_group_needs_confirmation_and_a_typo_creates_none(ana: Person, tmp_path: Path) -> None:
     (note := tmp_path / "note").write_text("hello")
     # The first group cannot be a typo.
     assert "[y/N]" not in ana.on_terminal("share", str(note), "-g", "crew")
-    assert "You are in: crew" in ana.on_terminal("share", str(note), "-g", "crwe", typed="n\n")
+    assert "Did you mean crew?" in ana.on_terminal("share", str(note), "-g", "crwe", typed="y\n")
     assert "Nothing was done" in ana.on_terminal("group", "delete", "crew", typed="\n")
     assert ana.rejection("share", "typo", "-g", "family")[0] == 3
     assert groups_of(ana) == {"crew"}
-    ana.on_terminal("share", str(note), "-g", "family", typed="y\n")
+    ana.answer("group", "create", "family")
     ana.on_terminal("group", "delete", "crew", typed="yes\n")
     assert groups_of(ana) == {"family"}
 

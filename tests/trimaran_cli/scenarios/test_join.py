@@ -106,6 +106,7 @@ def test_a_home_belongs_to_two_clusters(
     dan.answer("start", "--name", "dan", "--listen", "0.0.0.0:0", "--base-port", str(free_base_port(1)))
     (tmp_path / "notes").write_text("for two groups")
     dan.answer("share", str(tmp_path / "notes"), "--group", "crew")
+    ana.answer("group", "create", "choir")
     ana.answer("share", str(tmp_path / "notes"), "--group", "choir")
     dan.answer("join", ana.answer("invite", "create", "choir")["link"], "--name", "dan")
     assert dan.answer("get", "choir/notes", "-o", str(tmp_path / "copy"), "--home", str(dan.home))["verified"]
@@ -154,6 +155,7 @@ async def test_status_reports_a_new_version(
 ) -> None:
     plan = tmp_path / "plan"
     plan.write_text("first")
+    ana.answer("group", "create", "planners")
     ana.answer("share", str(plan), "--group", "planners")
     eve = person("eve")
     made = ana.answer("invite", "create", "planners", "--uses", "3", "--no-ask")
