@@ -5,7 +5,7 @@
     version-cache/SHARE/N-MANIFEST/record    A `VersionRecord`.
     version-cache/SHARE/N-MANIFEST/files/    The content. Unchanged files are hard links to those of other versions.
 
-SHARE is a hash of GROUP/NAME. Only the daemon adds a version, by renaming its complete and durable directory into
+SHARE has a hash of GROUP/NAME. Only the daemon adds a version, by renaming its complete and durable directory into
 place. Any process may look one up or remove one, without a daemon. The modification time of a version's directory is
 its last use. The lock makes checking that time and removing the version atomic.
 """
@@ -36,6 +36,8 @@ RECORD: Final = "record"
 WITHDRAWN: Final = "withdrawn"  # A marker beside the record. Only a pinned call returns such a version.
 STAGING: Final = "staging"
 BUILDING: Final = "building"  # A version's directory before it is complete.
+# The cache may be a link to a directory that has other content, which must never be deleted.
+_ANY_SHARE: Final = "share-" + "[0-9a-f]" * 32
 
 
 class CachedFile(Struct, frozen=True, array_like=True, gc=False):
@@ -53,12 +55,13 @@ class VersionRecord(Struct, frozen=True):
     group: str
     group_id: int
     name: str
+    share_id: int
     version: int
+    version_id: int
     manifest_id: str
     size_bytes: int
-    chunked_hashes: list[
-        bytes
-    ]  # The files whose chunk lists the home keeps, so that later versions can reuse them.
+    # The files whose chunk lists the home keeps, so that later versions can reuse them.
+    chunked_hashes: list[bytes]
     encoded_files: bytes  # Listings do not need `files`, so it is decoded separately.
 
     def files(self) -> list[CachedFile]:
@@ -88,7 +91,8 @@ class VersionCache:
         self._root = home / "version-cache"
 
     def share_directory(self, group: str, name: str) -> Path:
-        return self._root / hashlib.sha256(os.fsencode(f"{group}/{name}")).hexdigest()[:32]
+        digest = hashlib.sha256(os.fsencode(f"{group}/{name}")).hexdigest()
+        return self._root / f"share-{digest[:32]}"
 
     def version_directory(self, group: str, name: str, number: int, manifest_id: str) -> Path:
         return self.share_directory(group, name) / f"{number}-{manifest_id[:32]}"
@@ -114,10 +118,17 @@ class VersionCache:
                 return version
         return None
 
+    def mark_withdrawn(self, version: StoredVersion) -> None:
+        """Keep unpinned calls from falling back to a version. This does not count as a use."""
+        with suppress(FileNotFoundError), self._locked(fcntl.LOCK_EX):
+            used_at = version.directory.stat().st_mtime
+            (version.directory / WITHDRAWN).touch()
+            os.utime(version.directory, (used_at, used_at))
+
     def versions(self, share: Path | None = None) -> list[StoredVersion]:
         """Return all versions, or those in one share's directory, least recently used first."""
         found = []
-        for path in self._root.glob(f"{share.name if share else '*'}/[0-9]*/{RECORD}"):
+        for path in self._root.glob(f"{share.name if share else _ANY_SHARE}/[0-9]*/{RECORD}"):
             with suppress(FileNotFoundError, msgspec.DecodeError):
                 found.append(_load(path.parent))
         return sorted(found, key=lambda version: version.used_at)
@@ -134,14 +145,17 @@ class VersionCache:
                     break
                 if self._retire(version.directory, PROTECTED_SECONDS):
                     links -= Counter((file.inode, file.size_bytes) for file in version.record.files())
-        for unfinished in (*self._root.glob(f"*/{STAGING}"), *self._root.glob(f"*/{BUILDING}")):
+        for unfinished in (
+            *self._root.glob(f"{_ANY_SHARE}/{STAGING}"),
+            *self._root.glob(f"{_ANY_SHARE}/{BUILDING}"),
+        ):
             self._retire(unfinished, PROTECTED_SECONDS)
         self._delete_retired()
 
     def clear(self, *, in_use: bool) -> list[StoredVersion]:
         """Remove the unprotected versions, or with `in_use` all of them, and return them."""
         versions = self.versions()
-        for directory in list(self._root.glob("*/*")):
+        for directory in list(self._root.glob(f"{_ANY_SHARE}/*/")):
             self._retire(directory, None if in_use else PROTECTED_SECONDS)
         self._delete_retired()
         return [version for version in versions if not version.directory.exists()]
@@ -155,7 +169,7 @@ class VersionCache:
         return True
 
     def _delete_retired(self) -> None:
-        for directory in list(self._root.glob("*/retired-*")):
+        for directory in list(self._root.glob(f"{_ANY_SHARE}/retired-*")):
             remove_read_only(directory)
 
     @contextmanager

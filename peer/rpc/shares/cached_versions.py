@@ -22,10 +22,10 @@ from peer.rpc.shares.versions import read_history
 from peer.storage.cache_builder import CacheBuilder, unmodified_files
 from peer.storage.index import ContentLocation, FileStatus
 from trimaran import reports as r
-from trimaran.errors import ConflictError
+from trimaran.errors import ConflictError, NotFoundError
 from trimaran.hints import command_line
 from trimaran.rpc.cache import Cache
-from trimaran.version_cache import BUILDING, FILES, STAGING, WITHDRAWN, StoredVersion, VersionCache
+from trimaran.version_cache import BUILDING, FILES, STAGING, StoredVersion, VersionCache
 
 PROGRESS_SECONDS: Final = 0.5
 LINK_SOURCES_MAX: Final = 8  # The most recently used versions in which unchanged files are looked for.
@@ -34,7 +34,13 @@ LINK_SOURCES_MAX: Final = 8  # The most recently used versions in which unchange
 @handles(Cache._fetch)
 async def fetch(host: Host, group: str, name: str, number: Count | None, on_progress: r.OnProgress) -> str:
     engine, cache = await host.engine(), VersionCache(host.home.folder)
-    version = await engine.downloads.find_version(group, name, number)
+    try:
+        version = await engine.downloads.find_version(group, name, number)
+    except NotFoundError:
+        if number is None:  # The share was deleted, and must not reappear during an outage.
+            for cached in await asyncio.to_thread(cache.versions, cache.share_directory(group, name)):
+                await asyncio.to_thread(cache.mark_withdrawn, cached)
+        raise
     if number is None and version.is_busy:  # Half-written versions are skipped, as mirrors skip them.
         history = await read_history(host, group, name)
         version = next((listed for listed in reversed(history) if not listed.is_busy), version)
@@ -68,9 +74,8 @@ async def _download(
     listed = await _still_listed(host, version, cached) if cached and not is_offline else []
     patience_seconds = engine.timings.give_up_seconds
     if cached and not is_pinned and (is_offline or not version.seeders):
-        patience_seconds = (
-            engine.timings.unavailable_seconds
-        )  # The caller can use an earlier version meanwhile.
+        # The caller can use an earlier version meanwhile.
+        patience_seconds = engine.timings.unavailable_seconds
     manifest = await engine.downloads.fetch_manifest(version, patience_seconds)
     builder = CacheBuilder(version, key.id, manifest, directory)
     missing = await finish_in_thread(builder.begin, cached[-LINK_SOURCES_MAX:])
@@ -116,9 +121,11 @@ async def _still_listed(host: Host, version: t.FileView, cached: list[StoredVers
     for other in cached:
         if (other.record.version, other.record.manifest_id) in known:
             listed.append(other)
-        elif history[-1].withdrawn_revision:
-            with suppress(FileNotFoundError):
-                await asyncio.to_thread((other.directory / WITHDRAWN).touch)
+        elif (
+            other.record.share_id != version.file_id
+            or other.record.version_id < history[-1].withdrawn_revision
+        ):
+            await asyncio.to_thread(VersionCache(host.home.folder).mark_withdrawn, other)
     return listed
 
 

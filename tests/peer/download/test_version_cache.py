@@ -61,7 +61,7 @@ async def test_versions_are_separate_and_share_what_is_unchanged(devices: Device
     assert await ben.transfers.list() == []
 
     await ana.rm("boats/model@1")
-    await ben.stop()
+    await ben.stop()  # Any call to its daemon now fails.
     assert await cached(ben, "boats/model@1") == first
 
 
@@ -112,6 +112,8 @@ async def test_the_budget_evicts_the_least_recently_used_but_nothing_of_the_last
         await ana.share(write(model, weights=os.urandom(MIB)), replace=True)
         return await cached(ben, "boats/model")
 
+    foreign = write(ben.home / "version-cache/site", {"staging/a": "mine", "b": "too"})
+    backdate(foreign / "staging/a", 9)
     paths = [await next_version() for _ in range(4)]
     assert await cached_numbers(ben) == {1, 2, 3, 4}
     for path, days in zip(paths, (5, 4, 2, 3), strict=True):
@@ -122,7 +124,8 @@ async def test_the_budget_evicts_the_least_recently_used_but_nothing_of_the_last
 
     assert [version.version for version in await ben.call(lambda client: client.cache.clear())] == [3]
     await ben.call(lambda client: client.cache.clear(in_use=True))
-    assert list(ben.home.glob("version-cache/*/*")) == []
+    assert list(ben.home.glob("version-cache/share-*/*")) == []
+    assert read(foreign) == {"staging/a": b"mine", "b": b"too"}
     assert read(await cached(ben, "boats/model@5")) == read(model)
 
 
@@ -160,3 +163,15 @@ async def test_an_unavailable_version_falls_back_to_one_that_is_not_withdrawn(
         assert read(await cached(ben, "boats/model")) == {"weights": b"good"}
     with pytest.raises(trimaran.errors.UnfinishedError):
         await cached(ben, "boats/model@3")
+
+
+async def test_a_deleted_share_is_no_fallback_for_its_successor(devices: Devices, tmp_path: Path) -> None:
+    ana, ben = await devices.add("ana"), await devices.add("ben", timings=fast(give_up_seconds=5))
+    await ana.share(write(tmp_path / "old/model", weights="poisoned"))
+    backdate(await cached(ben, "boats/model"), 2)
+    await ana.rm("boats/model")
+    await ana.share(write(tmp_path / "new/model", weights="fixed"))
+    await ana.stop()
+    with pytest.raises(trimaran.errors.UnfinishedError):
+        await cached(ben, "boats/model")
+    assert len(await ben.call(lambda client: client.cache.clear())) == 1
