@@ -9,6 +9,7 @@ import threading
 from collections.abc import AsyncIterator, Iterator
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from pathlib import Path
 from urllib.parse import unquote
 
@@ -453,18 +454,24 @@ async def test_a_link_to_one_file_lasts_as_long_as_its_content(
     assert await status(http, link.url) == 404
 
 
-async def test_a_link_to_one_file_survives_the_pruning_of_everything_that_its_device_had(
-    devices: Devices, ana: Device, http: aiohttp.ClientSession, tmp_path: Path
+@pytest.mark.parametrize("is_withdrawn", [False, True])
+async def test_a_link_to_one_file_survives_pruning_but_no_withdrawal_while_its_device_is_off(
+    devices: Devices, ana: Device, http: aiohttp.ClientSession, tmp_path: Path, is_withdrawn: bool
 ) -> None:
     ben = await devices.add("ben")
     await ben.share(site := write(tmp_path / "site", offer="first", notes="1"))
     await ana.sync.add("boats/site", tmp_path / "anas")
     await ana.until_sync(lambda folder: folder.present)
-    await ana.links.create("boats/site/offer")
+    link = await ana.links.create("boats/site/offer")
     await ana.stop()
     await ben.share(write(site, notes="22"), replace=True)
-    await ben.rm("boats/site@1")
-    await ana.start()
+    if is_withdrawn:
+        await ben.rm("boats/site@1")
+    else:
+        for node in devices.trackers.nodes:
+            versions = node.machine.state.versions
+            await until(partial(versions.get, "boats/site", "1"))
+            versions.drop("boats/site", "1")
+    await ana.start(public_links=PublicLinkAddress())
     await until(lambda: (tmp_path / "anas/notes").read_text() == "22")
-    (link,) = await ana.links.list()
-    await eventually(lambda: status(http, link.url), lambda found: found == 200)
+    await eventually(lambda: status(http, link.url), lambda found: found == (404 if is_withdrawn else 200))
