@@ -139,15 +139,24 @@ class PrivatePaths:
                     blocked[step.path] = _IN_THE_WAY
         return blocked
 
+    def leaves_out(self, path: str, *, is_folder: bool) -> bool:
+        """Whether an entry at this path would not be published, whatever its content."""
+        is_ignored = ignores_of(self._copy, self._folder).covers(path, is_folder=is_folder)
+        return is_ignored or self._exact.is_private(path, is_folder=is_folder)
+
     def exposed_by_move(self, source: str, target: str) -> str | None:
         """Return a private file that may become publishable if `source` moves to `target`, or None. Raises OSError."""
         ignores = ignores_of(self._copy, self._folder)
+        moving_ignores = Ignores(self._copy.folder / source)  # The rules inside `source` move with it.
         is_directory = stat.S_ISDIR((self._copy.folder / source).lstat().st_mode)
         for path, is_folder in self._walk(source) if is_directory else [(source, False)]:
             if is_folder or not (self.is_private_file(path) or ignores.covers(path)):
                 continue
-            moved = target + path.removeprefix(source)
-            if not (self._exact.is_private(moved, is_folder=False) or ignores.covers(moved)):
+            below = path.removeprefix(source)
+            stays_ignored = ignores.covers(target + below) or (
+                below and moving_ignores.covers(base_name(source) + below)
+            )
+            if not (stays_ignored or self._exact.is_private(target + below, is_folder=False)):
                 return path
         return None
 

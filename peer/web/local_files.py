@@ -13,7 +13,7 @@ from pathlib import Path
 
 from peer.errors import require_valid_name
 from peer.rpc.host import Host
-from peer.rpc.shares import conflicts, files, spooling, versions, working_copies
+from peer.rpc.shares import conflicts, files, folder_edits, spooling, versions, working_copies
 from peer.storage.trash import TRASH
 from peer.web import browsing, file_manager
 from peer.web.write_locations import check_directory, check_share_path
@@ -46,15 +46,15 @@ class LocalFiles:
         await conflicts.resolve_conflict(self._host, live, path, keep)
 
     async def move_path(self, group: str, name: str, path: str, new_path: str) -> None:
-        live = await spooling.publishing_copy(self._host, group, name)
+        live = await folder_edits.publishing_copy(self._host, group, name)
         for inner in (path, new_path):
             await check_directory(Path(live.copy.path, inner).parent)
-        await spooling.move_path(self._host, live, path, new_path)
+        await folder_edits.move_path(self._host, live, path, new_path)
 
     async def delete_file(self, group: str, name: str, path: str) -> None:
-        live = await spooling.publishing_copy(self._host, group, name)
+        live = await folder_edits.publishing_copy(self._host, group, name)
         await check_directory(Path(live.copy.path, path).parent)
-        await spooling.delete_file(self._host, live, path)
+        await folder_edits.delete_file(self._host, live, path)
 
     async def create_folder(self, group: str, name: str) -> str:
         """Create the directory for a new share in the group's default folder, and return its path."""
@@ -69,9 +69,9 @@ class LocalFiles:
         return str(path)
 
     async def create_subfolder(self, group: str, name: str, path: str) -> None:
-        live = await spooling.publishing_copy(self._host, group, name)
+        live = await folder_edits.publishing_copy(self._host, group, name)
         await check_directory(Path(live.copy.path, path))
-        await spooling.create_directory(self._host, live, path)
+        await folder_edits.create_directory(self._host, live, path)
 
     async def _find_in_trash(self, trashed_id: str) -> TrashEntry:
         for row in await versions.list_trash(self._host, None):

@@ -30,7 +30,8 @@ from cluster.api.tasks import AsyncCallback, cancel_and_wait
 from peer.rpc.errors import user_error
 from peer.rpc.folders import default_parent
 from peer.rpc.host import Host
-from peer.rpc.shares.spooling import group_folder, publishing_copy, save_copy, save_into
+from peer.rpc.shares.folder_edits import publishing_copy, save_into
+from peer.rpc.shares.spooling import group_folder, save_copy
 from peer.supervision.supervisor import Supervisor
 from peer.web.access import WebUiAuth
 from peer.web.actions import Actions

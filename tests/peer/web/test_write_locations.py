@@ -13,6 +13,7 @@ import pytest
 from testkit.files import paths_below, write
 from testkit.peers.devices import Device, Devices
 from testkit.peers.web_ui import WebUiClient
+from testkit.waiting import eventually
 
 REJECTED = "unsafe-location"
 
@@ -171,3 +172,21 @@ async def test_a_move_publishes_no_private_file(ana: Device, web_ui: WebUiClient
     for path in ("config", "hr"):
         assert await error_code(web_ui, "ui.move", path=path, **move) == "private-path"
     assert (await web_ui.ask("POST", "/api/do/ui.move", json=move | {"path": "photos"}))[0] == 200
+
+
+async def test_a_move_respects_ignore_files(ana: Device, web_ui: WebUiClient, home_folder: Path) -> None:
+    site = write(home_folder / "site", {"hr/.trimaranignore": "*.csv", "hr/pay.csv": "1", "hr/rules": "2"})
+    await ana.sync.add("boats/site", site)
+
+    async def move(path: str, new_path: str) -> int:
+        arguments = {"group": "boats", "name": "site", "path": path, "new_path": new_path}
+        return (await web_ui.ask("POST", "/api/do/ui.move", json=arguments))[0]
+
+    assert await move("hr/rules", "hr/rules.csv") == 403
+    assert await move("hr", "staff") == 200
+    await eventually(lambda: ana.file_paths("boats/site"), lambda paths: "staff/rules" in paths)
+    await ana.until_sync(lambda folder: folder.sync_state == "up-to-date")
+    assert await move("staff/.trimaranignore", "staff/old") == 200
+    paths = await eventually(lambda: ana.file_paths("boats/site"), lambda paths: "staff/old" in paths)
+    assert "staff/pay.csv" not in paths
+    await ana.until_sync(lambda folder: folder.questions)

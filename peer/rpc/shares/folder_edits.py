@@ -1,0 +1,182 @@
+"""Uploads, creates, moves and deletes entries of a synced folder for the web UI. The folder publishes them like any edit."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import AbstractContextManager
+from pathlib import Path
+
+from peer.errors import require_valid_name
+from peer.home.records import WorkingCopy
+from peer.paths import check_name, covering_path, parent_of, path_in_share
+from peer.rpc.host import Host
+from peer.rpc.shares import conflicts
+from peer.rpc.shares.spooling import spool_upload
+from peer.storage import sqlite_files
+from peer.storage.atomic import PROCESS_UMASK, Tree, rename_new
+from peer.storage.trash import Trash, make_trash
+from peer.storage.unsafe_paths import first_unsafe_path, git_markers_above, reject_homes
+from peer.sync.private_paths import ignores_of, private_paths_of
+from peer.sync.state import metadata
+from peer.sync.state.copies import LiveCopy
+from trimaran.errors import (
+    ConflictError,
+    DeniedError,
+    NotFoundError,
+    usage_error,
+)
+
+
+async def publishing_copy(host: Host, group: str, name: str) -> LiveCopy:
+    """Return the working copy whose synced folder publishes a shared folder. Raises `ConflictError` if there is none."""
+    copies = (await host.engine()).sync.copies
+    for live in copies.by_name(group, name):
+        folder, base = live.synced_folder, live.copy.base
+        if folder is not None and folder.publishes and base is not None and base.kind == "folder":
+            return live
+    raise ConflictError(
+        f"{name} is not in two-way sync on this device, so its files cannot be changed here.",
+        code="not-synced",
+        hint="Choose Sync first, or add the file at the top of the group.",
+    )
+
+
+async def save_into(
+    host: Host, live: LiveCopy, path: str, size_bytes: int | None, content: AsyncIterator[bytes]
+) -> Path:
+    """Save an uploaded file at `path` inside a working copy, and return its absolute path.
+
+    Missing directories are created. An existing file goes to the trash. No symbolic link is followed.
+    Raises `TrimaranError` and `OSError`.
+    """
+    await _check_new_path(host, live.copy, path)
+    # The spool is in the metadata directory, so that a partial upload is never published.
+    folder = live.synced_folder
+    async with live.lock:
+        await asyncio.to_thread(metadata.prepare, live, folder)
+    copy = live.copy
+    await asyncio.to_thread(make_trash, copy.storage_root)
+    spooled = await spool_upload(
+        copy.folder / copy.metadata, copy.group.name, Path(path).name, size_bytes, content, 0o666
+    )
+    target = f"{copy.top}/{path}"
+
+    def place(trash: Trash) -> None:
+        _reject_unsafe_path(copy, path)
+        with _keeping_private(live, target), Tree(copy.folder) as tree, Tree(spooled.parent) as source:
+            if (copy.folder / target).is_file():
+                trash.put(copy, tree, target)
+            rename_new(source.at(spooled.name), tree.at(target, folder_mode=0o777 & ~PROCESS_UMASK))
+
+    try:
+        await conflicts.change_files(host, live, place)
+    finally:
+        await asyncio.to_thread(spooled.unlink, missing_ok=True)
+    return copy.folder / target
+
+
+async def create_directory(host: Host, live: LiveCopy, path: str) -> None:
+    """Create a directory and its parents inside a working copy. Raises `TrimaranError` and `OSError`."""
+    copy = live.copy
+    await _check_new_path(host, copy, path)
+
+    def create(_: Trash) -> None:
+        _reject_unsafe_path(copy, path)
+        with Tree(Path(copy.path)) as tree:
+            tree.at(f"{path}/.", folder_mode=0o777 & ~PROCESS_UMASK)
+
+    await conflicts.change_files(host, live, create)
+
+
+async def delete_file(host: Host, live: LiveCopy, path: str) -> None:
+    """Move a synced file to the trash. Raises `TrimaranError` and `OSError`."""
+    copy, index = live.copy, (await host.engine()).store.index
+    source = f"{copy.top}/{path}"
+
+    def delete(trash: Trash) -> None:
+        row = index.rows_around(copy, [source]).get(source)
+        if row is None or not row.is_file:
+            raise _not_synced_error(path)
+        with _keeping_private(live, source), Tree(copy.folder) as tree:
+            trash.put(copy, tree, source, row)
+
+    await conflicts.change_files(host, live, delete)
+
+
+async def move_path(host: Host, live: LiveCopy, path: str, new_path: str) -> None:
+    """Move a synced file or directory within its working copy, replacing nothing. Raises `TrimaranError` and `OSError`."""
+    copy, store, folder = live.copy, (await host.engine()).store, live.synced_folder
+    if folder is None:
+        raise _not_synced_error(path)
+    await _check_new_path(host, copy, path)
+    await _check_new_path(host, copy, new_path)
+    if covering_path(new_path, [path]):
+        raise usage_error(f"{path} cannot be moved into itself. Nothing was changed.")
+    source, target = f"{copy.top}/{path}", f"{copy.top}/{new_path}"
+
+    def move(_: Trash) -> None:
+        if not any(covering_path(known, [source]) for known in store.index.rows_around(copy, [source])):
+            raise _not_synced_error(path)
+        private_paths = private_paths_of(store, copy, folder)
+        if private_paths.leaves_out(target, is_folder=(copy.folder / source).is_dir()):
+            raise DeniedError(
+                f"{new_path} is not synced, so this would delete {path} for everyone. Nothing was changed.",
+                code="private-path",
+                hint="Choose another name or folder.",
+            )
+        if private := private_paths.exposed_by_move(source, target):
+            raise DeniedError(
+                f"This would publish {path_in_share(private)}, which is ignored, excluded or secret. Nothing was changed.",
+                code="private-path",
+                hint="Move that file out of the folder first.",
+            )
+        root = copy.folder / source
+        moved = [root, *root.rglob("*")]
+        # A relative link that changes its place could lead out of the share.
+        if parent_of(path) != parent_of(new_path) and any(inner.is_symlink() for inner in moved):
+            raise DeniedError(
+                f"{path} has symbolic links. Nothing was changed.",
+                code="unsafe-link",
+                hint="Move it in your file manager.",
+            )
+        _reject_unsafe_path(copy, *(str(new_path / inner.relative_to(root)) for inner in moved))
+        for inner in filter(Path.is_file, moved):
+            sqlite_files.require_closed(str(inner))
+        try:
+            with _keeping_private(live, source, target), Tree(copy.folder) as old, Tree(copy.folder) as new:
+                rename_new(old.at(source), new.at(target))
+        except FileExistsError:
+            raise ConflictError(
+                f"{new_path} exists already. Nothing was changed.",
+                code="target-exists",
+                hint="Choose another name.",
+            ) from None
+
+    await conflicts.change_files(host, live, move)
+
+
+async def _check_new_path(host: Host, copy: WorkingCopy, path: str) -> None:
+    for part in path.split("/"):
+        require_valid_name(part, check_name)
+    await asyncio.to_thread(reject_homes, host.home.folder, Path(copy.path, path))
+
+
+def _not_synced_error(path: str) -> NotFoundError:
+    return NotFoundError(f"{path} is not synced on this device. Nothing was changed.", code="no-such-path")
+
+
+def _reject_unsafe_path(copy: WorkingCopy, *paths: str) -> None:
+    """Raise `DeniedError` for a new path that other programs act on. Blocks.
+
+    Hold the working copy's lock, so that concurrent requests cannot each add a part of a repository.
+    """
+    if unsafe := first_unsafe_path("share", [*paths, *git_markers_above(Path(copy.path), paths)]):
+        raise DeniedError(
+            f"Other programs act on {unsafe!r} automatically. Nothing was changed.", code="unsafe-path"
+        )
+
+
+def _keeping_private(live: LiveCopy, *changed: str) -> AbstractContextManager[None]:
+    """Make the folder ask before it publishes what a changed ignore file no longer covers. The web UI hides those files."""
+    return ignores_of(live.copy, live.synced_folder).protecting(changed)
