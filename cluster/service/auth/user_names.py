@@ -7,7 +7,6 @@ These checks depend on the Unicode version, so they run in the service. The stat
 from __future__ import annotations
 
 import functools
-import re
 import unicodedata
 from typing import Final
 
@@ -61,9 +60,19 @@ def _word_fault(word: str) -> str | None:
 
 
 def _skeleton(name: str) -> str:
-    skeleton = unicodedata.normalize("NFD", unicodedata.normalize("NFD", name).translate(_prototypes()))
-    # A dot above can be invisible on these letters, and so can a repeated mark (UTS 39, section 5.4).
-    return re.sub(r"(?<=[ijl])\u0307+|([\u0300-\u036f])(?=\1)", "", skeleton)
+    characters: list[str] = []
+    hidden_marks: set[str] = set()  # The marks that the current letter would not show (UTS 39, section 5.4).
+    for character in unicodedata.normalize(
+        "NFD", unicodedata.normalize("NFD", name).translate(_prototypes())
+    ):
+        if character in hidden_marks:
+            continue
+        if unicodedata.category(character) == "Mn":
+            hidden_marks.add(character)
+        else:
+            hidden_marks = {"\N{COMBINING DOT ABOVE}"} if character in "ijl" else set()
+        characters.append(character)
+    return "".join(characters)
 
 
 @functools.cache
@@ -80,4 +89,4 @@ def _prototypes() -> dict[int, str]:
         is_prototype = len(partners[first["c"]]) > 1 or len(partner) > 1 or partner < character
         if len(character) == 1 and not others and is_prototype:
             table[ord(character)] = partner
-    return table
+    return table | {ord("\N{LATIN SMALL LETTER DOTLESS J}"): "j"}

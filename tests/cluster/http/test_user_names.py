@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from cluster.api.invite_links import hash_secret
+from cluster.service.auth.user_names import checked_skeletons
 from testkit.logins import make_login
 from testkit.trackers.in_memory import Trackers, running
 
@@ -56,6 +57,9 @@ async def test_invisible_characters_and_mixed_scripts_are_rejected(trackers: Tra
     [
         ("cop", CYRILLIC_COP),
         ("Ana", "ana"),
+        ("jo", "\u0237\u0307o"),
+        ("thị", "thị\u0307"),
+        ("के", "के\u0947"),
         ("tim", "ti\u0307m"),
         ("zoé", "zoé\u0301"),
         ("Alice", "AIice"),
@@ -83,3 +87,14 @@ async def test_an_invite_does_not_bypass_the_checks(trackers: Trackers) -> None:
         body = {"user": user, "secret": secret}
         reply = await trackers.call("POST", "/v1/groups/boats/accounts", body=body, login=make_login())
         assert reply.json.get("reason") == reason
+
+
+def test_skeletons_stay_as_release_1_0_has_stored_them() -> None:
+    expected = {
+        "Ana María": "Ana Mari\u0301a",
+        "Tim0-1I": "TirnO-ll",
+        CYRILLIC_COP: "cop",
+        "\u039d\u039f": "NO",
+    }
+    for name, skeleton in expected.items():
+        assert checked_skeletons(name) == (skeleton, f"/{name.casefold()}")
