@@ -58,7 +58,7 @@ async def tracker_redundancy_problem(host: Host, nodes: list[t.NodeView]) -> _Fa
     cluster = await asyncio.to_thread(load_cluster, host.options.home_folder)
     is_on_devices = has_own or (cluster is not None and cluster.is_in_a_home)
     if offline := next((node for node in voters if not node.reachable), None):
-        reason = f"tracker {offline.id} at {_host_of(offline)} is off already, and sync now works without it"
+        reason = f"tracker {offline.id} at {_host_of(offline)} is offline, and sync continues without it"
         if is_on_devices:
             lost = command_line("device lost", "USER/DEVICE")
             return _Fault(
@@ -77,7 +77,7 @@ async def tracker_redundancy_problem(host: Host, nodes: list[t.NodeView]) -> _Fa
         )
     if len(voters) < 3:
         return _Fault(
-            f"that takes a tracker on three devices, and there {'is one' if len(voters) == 1 else 'are two'}",
+            f"that needs a tracker on 3 devices, and the cluster has {len(voters)}",
             f"Add one{where}: {invite}",
             is_on_devices,
         )

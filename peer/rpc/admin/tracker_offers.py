@@ -9,6 +9,7 @@ from cluster.api import types as t
 from peer.embedded_tracker import offer as saved_offer
 from peer.embedded_tracker.operator import home_operator, require_operator
 from peer.rpc.admin.groups import list_groups
+from peer.rpc.admin.redundancy import tracker_redundancy_problem
 from peer.rpc.admin.replication import device_label
 from peer.rpc.host import Host, call_daemon, handles
 from state_machine import commands as c
@@ -21,7 +22,6 @@ from trimaran.home import has_tracker
 from trimaran.rpc.devices import Devices
 
 APPROVAL_SECONDS: Final = 86_400  # How long an approved device may take to come online and join the cluster.
-TRACKERS_WANTED: Final = 3
 
 
 @handles(Devices.offer_tracker)
@@ -55,9 +55,14 @@ async def approve_tracker(host: Host, group: str, device: str) -> t.Done:
 @handles(Devices.reject_tracker)
 async def reject_tracker(host: Host, group: str, device: str) -> t.Done:
     offer = await _find_offer(host, group, device)
+    done = await host.write(c.RemoveTrackerOffer(group, offer.peer_id))
     if offer.peer_id == (await host.engine()).peer_id:
+        # One secret stands behind this device's offers in all groups.
+        for other in await list_groups(host, own=True):
+            if other.role and other.name != group:
+                await host.write(c.RemoveTrackerOffer(other.name, offer.peer_id))
         saved_offer.withdraw_offer(host.options.home_folder)
-    return await host.write(c.RemoveTrackerOffer(group, offer.peer_id))
+    return done
 
 
 async def _find_offer(host: Host, group: str, device: str) -> TrackerOfferView:
@@ -109,6 +114,7 @@ async def pending_approvals(host: Host, group: str, role: str | None) -> list[st
     if offers:
         # A member must not be able to prompt an operator for the CA's key when no tracker is needed.
         async with host.account() as account:
-            if len((await account.trackers.status()).nodes) < TRACKERS_WANTED:
-                sentences += [f"{device_label(offer)} offers to keep {group} online." for offer in offers]
+            problem = await tracker_redundancy_problem(host, (await account.trackers.status()).nodes)
+        if problem is not None and problem.needs_tracker:
+            sentences += [f"{device_label(offer)} offers to keep {group} online." for offer in offers]
     return sentences

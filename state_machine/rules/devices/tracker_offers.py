@@ -21,6 +21,7 @@ def put_tracker_offer(state: State, command: PutTrackerOffer, draft: Draft) -> N
     require_trusted_member(state, group, user)
     require_own_peer(state, peer_id, user)
     check_hash(command.secret_hash, "secret_hash")
+    # A redeemed offer has an empty hash, and does not count.
     users = [
         state.peers[other].user
         for other, secret_hash in state.tracker_offers.rows(group).items()

@@ -14,6 +14,7 @@ from testkit.peers.devices import fails, fast
 from testkit.peers.replicas import DAY_MS, Crew
 from testkit.trackers.in_memory import reachable, unreachable
 from testkit.waiting import eventually, until
+from trimaran import Client
 from trimaran.errors import Exit
 from trimaran.reports import Progress, RedundancyStatus, State
 from trimaran_cli.commands.files.ls import format_copies
@@ -290,3 +291,17 @@ async def test_a_save_on_a_device_with_selective_sync_causes_no_alarm(crew: Crew
     await ana.sync.pause("boats/site")
     write(sites["ana"], draft="only here")
     await says(crew, "No: this device has changes to site that are not published.")
+
+
+async def test_a_device_withdraws_its_tracker_offer_from_all_groups(crew: Crew) -> None:
+    await crew.start("ben")
+
+    def offer_and_withdraw(client: Client) -> None:
+        client.groups.create("club")
+        for group in ("boats", "club"):
+            client.devices.offer_tracker(group)
+            assert [offer.user for offer in client.replicas.redundancy(group).tracker_offers] == ["ben"]
+        client.devices.reject_tracker("boats", "ben/ben")
+        assert not any(client.replicas.redundancy(group).tracker_offers for group in ("boats", "club"))
+
+    await crew["ben"].call(offer_and_withdraw)

@@ -57,7 +57,7 @@ def test_three_devices_tolerate_the_loss_of_any_one(person: Callable[[str], Pers
     assert ana.rejection("cluster", "approve", "crew", "bens")[0] == Exit.USAGE
     assert not has_tracker(ben.home)
     follow_hint(ana, redundancy(ana))  # Ana approves it.
-    wait_until(lambda: "there are two" in redundancy(ana), 60, "Ben's tracker")
+    wait_until(lambda: "cluster has 2" in redundancy(ana), 60, "Ben's tracker")
     assert ben.answer("replica", "list") == []
     ben.answer("replica", "add", "crew")
     follow_hint(ana, re.findall("An admin can approve it: .*", ana.run("status").stdout)[0])
@@ -87,7 +87,7 @@ def test_three_devices_tolerate_the_loss_of_any_one(person: Callable[[str], Pers
         != (ben.home / "tracker/ca/ca.key").read_bytes()
         == (cho.home / "tracker/ca/ca.key").read_bytes()
     )
-    wait_until(lambda: "there are two" in redundancy(ben), 60, "two trackers")
+    wait_until(lambda: "cluster has 2" in redundancy(ben), 60, "two trackers")
     assert dan.answer("join", ben.answer("invite", "create", "--tracker")["link"], "--name", "dan")[
         "admitted"
     ]

@@ -394,7 +394,8 @@ def offer(group: GroupName, /, *, common: CommonOptions = DEFAULTS) -> None:
     """
     done = common.client.devices.offer_tracker(group)
     common.output.result(
-        done, f"The tracker starts when an operator approves it. They see how in: {command_line('status')}"
+        done,
+        f"The tracker starts when an operator approves it. The operator finds the command in: {command_line('status')}",
     )
 
 
