@@ -32,6 +32,7 @@ from trimaran.reports import SyncFolder, SyncState
 if TYPE_CHECKING:
     from desktop_notifier import DesktopNotifier
 
+DOUBLINGS_MAX: Final = 10  # Of the pause after a notification that could not be sent.
 LINES_MAX: Final = 3
 REQUEST_SECONDS_MAX: Final = 5.0  # For the trackers, and for the desktop.
 # Measured in `Timings.notice_seconds`: the pause between notifications, the interval at which requests are polled, and
@@ -131,7 +132,7 @@ class Notifications:
             self._shown |= {notice.key: now for notice in new}
             self._failures = 0
         else:  # The desktop may still be starting. An SSH session has a bus, but never a notification service.
-            self._failures += 1
+            self._failures = min(self._failures + 1, DOUBLINGS_MAX)
         self._quiet_until = now + quiet_seconds * 2**self._failures
 
     async def _read_requests(self) -> list[Notice]:

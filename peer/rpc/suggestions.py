@@ -31,9 +31,8 @@ def closest_name(typed: str, names: Collection[str]) -> str | None:
         return None
     by_folded = {name.casefold(): name for name in names}
     matches = difflib.get_close_matches(typed.casefold(), by_folded, n=1)
-    matches = matches or [
-        name for name in by_folded if name.startswith(f"{typed.casefold()} ")
-    ]  # A first name.
+    if not matches:  # It may be only a first name.
+        matches = [name for name in by_folded if name.startswith(f"{typed.casefold()} ")]
     return by_folded[matches[0]] if matches else None
 
 

@@ -49,6 +49,21 @@ _WITHOUT_ACCOUNT = (
     "logout",
     "--complete-names",
 )
+_COMMAND_GROUPS = (
+    "cache",
+    "cluster",
+    "device",
+    "group",
+    "invite",
+    "key",
+    "link",
+    "member",
+    "replica",
+    "sync",
+    "tracker",
+    "transfer",
+    "trash",
+)
 # Commands and subcommands that change nothing.
 _QUERIES = ("cat", "diff", "doctor", "list", "log", "ls", "netcheck", "rollout", "status", "verify")
 
@@ -187,7 +202,7 @@ def _interrupted_error(interrupt: KeyboardInterrupt, words: Sequence[str]) -> Tr
         error.outcome = "definite" if INPUT_DISCARDED in notes else "indefinite"
     elif command == "get":
         error.outcome = "definite"
-    elif command in _QUERIES or (command not in ("share", "send") and subcommand in _QUERIES):
+    elif command in _QUERIES or (command in _COMMAND_GROUPS and subcommand in _QUERIES):
         error.outcome, error.hint = "definite", ""
     return error
 

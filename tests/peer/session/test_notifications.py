@@ -104,7 +104,10 @@ async def test_conflicts_are_grouped_and_ordinary_changes_are_silent(
     write(bens, **dict.fromkeys("abcde", "Ben's text"))
     write(anas, **dict.fromkeys("abcde", "Ana's"))
     await eventually(lambda: ana.files.stat("boats/site"), lambda entry: entry.size_bytes == 25)
+    await set_notifications(ana, "false")  # A slow machine must not split the burst.
     await ben.sync.resume("boats/site")
+    await ana.until_sync(lambda folder: len(folder.conflicts) == 5)
+    await set_notifications(ana, "true")
     await desktop.until_shown("site: a was changed on two devices")
 
     write(anas, **{".env": "TOKEN=1"})
