@@ -49,4 +49,4 @@ class WaitSampler:
             return f"Still waiting. The daemon has a problem: {problems[0]}."
         if not cause and self._reports_progress:
             return ""
-        return f"Waiting for {cause or 'the daemon to finish'}..."
+        return f"Waiting for {cause or 'the daemon to complete this command'}..."
