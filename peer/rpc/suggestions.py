@@ -63,7 +63,8 @@ async def _group_hint(host: Host, group: str, own: list[str], hint: str) -> str:
         return f"Did you mean {match}? {hint}".strip() if match else hint
     match = match or closest_name(group, [view.name for view in await groups.list_groups(host, own=False)])
     create = f"To create a new group: {command_line('group create', group)}"
-    if is_key_user(signed_in_user(host.home.folder) or ""):
+    user = await asyncio.to_thread(signed_in_user, host.home.folder)
+    if user is not None and is_key_user(user):
         return f"This access key is for {format_names(own)}."
     if match:
         return f"Did you mean {match}? {create}"
