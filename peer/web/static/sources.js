@@ -44,12 +44,13 @@ function itemsOfListing(file, { entries, marks }, hiddenLevels) {
   });
 }
 
+const countCopies = ({ copies }) => (copies ? copies.all + copies.uncounted : 0);
 const collator = new Intl.Collator(undefined, { numeric: true });
 const COMPARISONS = {
   name: (a, b) => collator.compare(a.name, b.name),
   modified: (a, b) => (a.modified > b.modified) - (a.modified < b.modified),
   size: (a, b) => a.size - b.size,
-  copies: (a, b) => (a.file.copies?.all ?? 0) - (b.file.copies?.all ?? 0),
+  copies: (a, b) => countCopies(a.file) - countCopies(b.file),
 };
 
 /** Return the items in the given order, with folders first and the name as the tie-breaker. */
