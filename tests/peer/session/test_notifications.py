@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
 import shutil
 import sys
@@ -35,8 +36,9 @@ INTERFACE = f"""<node><interface name="{SERVICE}">
 class Desktop:
     """Implements the Desktop Notifications Specification, and records the body of each notification."""
 
-    def __init__(self, bus: MessageBus) -> None:
+    def __init__(self, bus: MessageBus, log: pytest.LogCaptureFixture) -> None:
         self.bus = bus
+        self._log = log
         self.bodies: list[str] = []
         bus.add_message_handler(self._reply)
 
@@ -57,13 +59,21 @@ class Desktop:
         await until(lambda: any(text in body for body in self.bodies), what=f"a notification with {text!r}")
 
     async def click(self) -> None:
+        """Click the latest notification, once its sender has received its id.
+
+        A sender drops a click that arrives together with the id. No person is that fast, but a test can be.
+        """
+        await until(lambda: self._log.text.count("Notification sent") == len(self.bodies))
         await self.bus.send(
             Message.new_signal(OBJECT, SERVICE, "ActionInvoked", "us", [len(self.bodies), "default"])
         )
 
 
 @pytest.fixture
-async def desktop(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Desktop]:
+async def desktop(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> AsyncIterator[Desktop]:
+    caplog.set_level(logging.DEBUG, "desktop_notifier")
     daemon = await asyncio.create_subprocess_exec(
         "dbus-daemon", "--session", "--nofork", "--print-address", stdout=asyncio.subprocess.PIPE
     )
@@ -71,7 +81,7 @@ async def desktop(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Desktop]:
     monkeypatch.setenv("DBUS_SESSION_BUS_ADDRESS", (await daemon.stdout.readline()).decode().strip())
     bus = await MessageBus().connect()
     await bus.request_name(SERVICE)
-    yield Desktop(bus)
+    yield Desktop(bus, caplog)
     bus.disconnect()
     daemon.terminate()
     await daemon.wait()
