@@ -62,9 +62,8 @@ def _word_fault(word: str) -> str | None:
 def _skeleton(name: str) -> str:
     characters: list[str] = []
     hidden_marks: set[str] = set()  # The marks that the current letter would not show (UTS 39, section 5.4).
-    for character in unicodedata.normalize(
-        "NFD", unicodedata.normalize("NFD", name).translate(_prototypes())
-    ):
+    # Some prototypes contain a confusable character themselves, such as the stroke in the prototype of "ø".
+    for character in _to_prototypes(_to_prototypes(name)):
         if character in hidden_marks:
             continue
         if unicodedata.category(character) == "Mn":
@@ -73,6 +72,10 @@ def _skeleton(name: str) -> str:
             hidden_marks = {"\N{COMBINING DOT ABOVE}"} if character in "ijl" else set()
         characters.append(character)
     return "".join(characters)
+
+
+def _to_prototypes(name: str) -> str:
+    return unicodedata.normalize("NFD", unicodedata.normalize("NFD", name).translate(_prototypes()))
 
 
 @functools.cache

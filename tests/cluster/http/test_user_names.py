@@ -63,6 +63,8 @@ async def test_invisible_characters_and_mixed_scripts_are_rejected(trackers: Tra
         ("tim", "ti\u0307m"),
         ("zoé", "zoé\u0301"),
         ("Alice", "AIice"),
+        ("søren", "so\u0338ren"),
+        ("Michał", "Michal\u0338"),
         ("ana", "\u0251na"),
         ("BEH", "\u0412\u0415\u041d"),
     ],
