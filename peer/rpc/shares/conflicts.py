@@ -3,6 +3,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import Callable
+from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import Literal
 
@@ -13,6 +14,7 @@ from peer.rpc.host import Host
 from peer.storage.atomic import Tree, rename_new
 from peer.storage.index import Signature
 from peer.storage.trash import Trash
+from peer.sync.private_paths import ignores_of
 from peer.sync.state.copies import LiveCopy
 from state_machine.schema.timestamps import rfc3339
 from trimaran.errors import NotFoundError
@@ -77,7 +79,7 @@ async def resolve_conflict(host: Host, live: LiveCopy, path: str, keep: Keep) ->
     assert original is not None
 
     def resolve(trash: Trash) -> None:
-        with Tree(copy.folder) as tree:
+        with keeping_private(live, original, conflict_copy), Tree(copy.folder) as tree:
             if keep == "original":
                 trash.put(copy, tree, conflict_copy)
                 return
@@ -98,6 +100,14 @@ async def change_files(host: Host, live: LiveCopy, change: Callable[[Trash], Non
     async with live.lock:
         await asyncio.to_thread(change, engine.trash)
     await engine.sync.scanner.scan(live)
+
+
+def keeping_private(live: LiveCopy, *changed: str) -> AbstractContextManager[None]:
+    """Make the folder ask before it publishes what a changed ignore file no longer covers.
+
+    The web UI hides ignored files, and another member may have written the new rules.
+    """
+    return ignores_of(live.copy, live.synced_folder).protecting(changed)
 
 
 async def retry_share(host: Host, group: str, name: str) -> None:

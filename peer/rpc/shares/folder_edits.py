@@ -4,20 +4,19 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
-from contextlib import AbstractContextManager
 from pathlib import Path
 
 from peer.errors import require_valid_name
 from peer.home.records import WorkingCopy
 from peer.paths import check_name, covering_path, parent_of, path_in_share
 from peer.rpc.host import Host
-from peer.rpc.shares import conflicts
+from peer.rpc.shares.conflicts import change_files, keeping_private
 from peer.rpc.shares.spooling import spool_upload
 from peer.storage import sqlite_files
 from peer.storage.atomic import PROCESS_UMASK, Tree, rename_new
 from peer.storage.trash import Trash, make_trash
 from peer.storage.unsafe_paths import first_unsafe_path, git_markers_above, reject_homes
-from peer.sync.private_paths import ignores_of, private_paths_of
+from peer.sync.private_paths import private_paths_of
 from peer.sync.state import metadata
 from peer.sync.state.copies import LiveCopy
 from trimaran.errors import (
@@ -64,13 +63,13 @@ async def save_into(
 
     def place(trash: Trash) -> None:
         _reject_unsafe_path(copy, path)
-        with _keeping_private(live, target), Tree(copy.folder) as tree, Tree(spooled.parent) as source:
+        with keeping_private(live, target), Tree(copy.folder) as tree, Tree(spooled.parent) as source:
             if (copy.folder / target).is_file():
                 trash.put(copy, tree, target)
             rename_new(source.at(spooled.name), tree.at(target, folder_mode=0o777 & ~PROCESS_UMASK))
 
     try:
-        await conflicts.change_files(host, live, place)
+        await change_files(host, live, place)
     finally:
         await asyncio.to_thread(spooled.unlink, missing_ok=True)
     return copy.folder / target
@@ -86,7 +85,7 @@ async def create_directory(host: Host, live: LiveCopy, path: str) -> None:
         with Tree(Path(copy.path)) as tree:
             tree.at(f"{path}/.", folder_mode=0o777 & ~PROCESS_UMASK)
 
-    await conflicts.change_files(host, live, create)
+    await change_files(host, live, create)
 
 
 async def delete_file(host: Host, live: LiveCopy, path: str) -> None:
@@ -98,10 +97,10 @@ async def delete_file(host: Host, live: LiveCopy, path: str) -> None:
         row = index.rows_around(copy, [source]).get(source)
         if row is None or not row.is_file:
             raise _not_synced_error(path)
-        with _keeping_private(live, source), Tree(copy.folder) as tree:
+        with keeping_private(live, source), Tree(copy.folder) as tree:
             trash.put(copy, tree, source, row)
 
-    await conflicts.change_files(host, live, delete)
+    await change_files(host, live, delete)
 
 
 async def move_path(host: Host, live: LiveCopy, path: str, new_path: str) -> None:
@@ -144,7 +143,7 @@ async def move_path(host: Host, live: LiveCopy, path: str, new_path: str) -> Non
         for inner in filter(Path.is_file, moved):
             sqlite_files.require_closed(str(inner))
         try:
-            with _keeping_private(live, source, target), Tree(copy.folder) as old, Tree(copy.folder) as new:
+            with keeping_private(live, source, target), Tree(copy.folder) as old, Tree(copy.folder) as new:
                 rename_new(old.at(source), new.at(target))
         except FileExistsError:
             raise ConflictError(
@@ -153,7 +152,7 @@ async def move_path(host: Host, live: LiveCopy, path: str, new_path: str) -> Non
                 hint="Choose another name.",
             ) from None
 
-    await conflicts.change_files(host, live, move)
+    await change_files(host, live, move)
 
 
 async def _check_new_path(host: Host, copy: WorkingCopy, path: str) -> None:
@@ -175,8 +174,3 @@ def _reject_unsafe_path(copy: WorkingCopy, *paths: str) -> None:
         raise DeniedError(
             f"Other programs act on {unsafe!r} automatically. Nothing was changed.", code="unsafe-path"
         )
-
-
-def _keeping_private(live: LiveCopy, *changed: str) -> AbstractContextManager[None]:
-    """Make the folder ask before it publishes what a changed ignore file no longer covers. The web UI hides those files."""
-    return ignores_of(live.copy, live.synced_folder).protecting(changed)

@@ -10,6 +10,7 @@ from typing import Any
 import aiohttp
 import pytest
 
+from peer.paths import conflict_copy_path
 from testkit.files import paths_below, write
 from testkit.peers.devices import Device, Devices
 from testkit.peers.web_ui import WebUiClient
@@ -189,4 +190,22 @@ async def test_a_move_respects_ignore_files(ana: Device, web_ui: WebUiClient, ho
     assert await move("staff/.trimaranignore", "staff/old") == 200
     paths = await eventually(lambda: ana.file_paths("boats/site"), lambda paths: "staff/old" in paths)
     assert "staff/pay.csv" not in paths
+    await ana.until_sync(lambda folder: folder.questions)
+
+
+async def test_keeping_the_other_ignore_file_of_a_conflict_publishes_nothing(
+    devices: Devices, ana: Device, web_ui: WebUiClient, home_folder: Path, tmp_path: Path
+) -> None:
+    site = write(home_folder / "site", {".trimaranignore": "pay.csv", "pay.csv": "1"})
+    await ana.sync.add("boats/site", site)
+    ben, bens = await devices.add("ben"), tmp_path / "bens"
+    await ben.sync.add("boats/site", bens)
+    await ben.until_sync(lambda folder: folder.sync_state == "up-to-date")
+    conflict_copy = conflict_copy_path(".trimaranignore", "ben-2027-01-03")
+    write(bens, {conflict_copy: "*.tmp"})
+    await ana.until_sync(lambda folder: folder.conflicts)
+    resolution = {"group": "boats", "path": str(site / conflict_copy), "keep": "copy"}
+    assert (await web_ui.ask("POST", "/api/do/ui.resolve_conflict", json=resolution))[0] == 200
+    paths = await eventually(lambda: ana.file_paths("boats/site"), lambda paths: conflict_copy not in paths)
+    assert "pay.csv" not in paths
     await ana.until_sync(lambda folder: folder.questions)
