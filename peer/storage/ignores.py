@@ -64,6 +64,7 @@ class Ignores:
         self._prefix = f"{path.name}/"  # The rules apply only below this.
         self._withheld_file = path / METADATA_FOLDER / "withheld"
         self._rules = {"": _Rules()}
+        self._move: tuple[str, str] | None = None  # The source and target of a move that is assumed.
 
     def check(self, path: str, *, is_folder: bool) -> PathIssue | None:
         """Return why an entry is not published, or None. The caller has checked the directories above it."""
@@ -83,6 +84,12 @@ class Ignores:
     def _issues_along(self, path: str, *, is_folder: bool) -> Iterator[PathIssue | None]:
         for part in sorted(with_ancestors([path])):
             yield self.check(part, is_folder=is_folder or part != path)
+
+    def after_move(self, source: str, target: str) -> Ignores:
+        """Return the rules that would apply if `source` were moved to `target`, with the rule files inside it."""
+        moved = Ignores(self._parent / self._prefix, exclude=self._exclude)
+        moved._move = source, target
+        return moved
 
     def private_paths(self, path: str) -> Iterator[str]:
         """Yield the entries at or below a path that `check` rejects, or that cannot be examined.
@@ -159,7 +166,7 @@ class Ignores:
         directory, _, name = path.rpartition("/")
         if is_folder and path.startswith(self._prefix):
             for marker, reason in _MARKERS.items():
-                if os.path.lexists(f"{self._parent}/{path}/{marker}"):
+                if os.path.lexists(f"{self._location(path)}/{marker}"):
                     return PathIssue("ignored", reason)
         if name == IGNORE_FILE:
             return None
@@ -169,14 +176,22 @@ class Ignores:
                 return IGNORED if verdict else rules.problem
         return rules.problem
 
+    def _location(self, directory: str) -> str:
+        """Return where the rule files of a directory are on the disk now."""
+        if self._move is not None:
+            source, target = self._move
+            if f"{directory}/".startswith(f"{target}/"):
+                directory = source + directory.removeprefix(target)
+        return f"{self._parent}/{directory}"
+
     def _rules_in(self, directory: str) -> _Rules:
         if directory not in self._rules:
             levels, includes_git, problem = self._rules_in(parent_of(directory))
             try:
-                lines = _read_lines(f"{self._parent}/{directory}/{IGNORE_FILE}")
+                lines = _read_lines(f"{self._location(directory)}/{IGNORE_FILE}")
                 includes_git |= _INCLUDE_LINE in map(str.strip, lines)
                 if includes_git:
-                    lines = _read_lines(f"{self._parent}/{directory}/.gitignore") + lines
+                    lines = _read_lines(f"{self._location(directory)}/.gitignore") + lines
                 if lines:
                     levels = ((f"{directory}/", compile_ignore_file(lines)), *levels)
             except (OSError, TrimaranError) as error:

@@ -147,16 +147,13 @@ class PrivatePaths:
     def exposed_by_move(self, source: str, target: str) -> str | None:
         """Return a private file that may become publishable if `source` moves to `target`, or None. Raises OSError."""
         ignores = ignores_of(self._copy, self._folder)
-        moving_ignores = Ignores(self._copy.folder / source)  # The rules inside `source` move with it.
+        later_ignores = ignores.after_move(source, target)
         is_directory = stat.S_ISDIR((self._copy.folder / source).lstat().st_mode)
         for path, is_folder in self._walk(source) if is_directory else [(source, False)]:
             if is_folder or not (self.is_private_file(path) or ignores.covers(path)):
                 continue
-            below = path.removeprefix(source)
-            stays_ignored = ignores.covers(target + below) or (
-                below and moving_ignores.covers(base_name(source) + below)
-            )
-            if not (stays_ignored or self._exact.is_private(target + below, is_folder=False)):
+            new_path = target + path.removeprefix(source)
+            if not (later_ignores.covers(new_path) or self._exact.is_private(new_path, is_folder=False)):
                 return path
         return None
 

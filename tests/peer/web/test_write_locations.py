@@ -193,6 +193,17 @@ async def test_a_move_respects_ignore_files(ana: Device, web_ui: WebUiClient, ho
     await ana.until_sync(lambda folder: folder.questions)
 
 
+async def test_a_move_combines_the_ignore_files_as_a_scan_would(
+    ana: Device, web_ui: WebUiClient, home_folder: Path
+) -> None:
+    # Any editor can write these rules. The inner file overrides the outer one.
+    rules = {".trimaranignore": "*.csv", "hr/.trimaranignore": "!*.csv"}
+    site = write(home_folder / "site", rules | {"hr/pay.csv": "1", "hr/b": "2"})
+    await ana.sync.add("boats/site", site, exclude=["hr/pay.csv"])
+    move = {"group": "boats", "name": "site", "path": "hr", "new_path": "staff"}
+    assert await error_code(web_ui, "ui.move", **move) == "private-path"
+
+
 async def test_keeping_the_other_ignore_file_of_a_conflict_publishes_nothing(
     devices: Devices, ana: Device, web_ui: WebUiClient, home_folder: Path, tmp_path: Path
 ) -> None:
