@@ -80,12 +80,22 @@ class LocalFiles:
         raise NotFoundError("This file is no longer in the trash.", code="not-in-trash")
 
     async def restore(self, id: str, beside: bool = False) -> TrashEntry:
-        """Restore a trash entry to its original path or, with `beside`, into a new folder next to the share."""
+        """Restore a trash entry to its original path or, with `beside`, into a new folder that is not synced."""
         row = await self._find_in_trash(id)
         folder = _trash_of(row).parents[1]
-        to = folder / f"restored-{row.id}" if beside else None
+        to = await self._outside_synced_folders(folder) / f"restored-{row.id}" if beside else None
         await check_share_path(to or folder / Path(row.path).relative_to(folder).parts[0])
         return (await versions.restore(self._host, Path(row.id), to))[0]
+
+    async def _outside_synced_folders(self, directory: Path) -> Path:
+        """Return the nearest directory at or above `directory` that is in no synced folder.
+
+        A trash entry may be private or withdrawn, and no rule would keep it private under a new path.
+        """
+        for folder in (await self._host.engine()).sync.copies.all_folders():
+            if directory.is_relative_to(folder.path):
+                directory = Path(folder.path).parent
+        return directory
 
     async def show_trashed(self, id: str) -> file_manager.Shown:
         row = await self._find_in_trash(id)

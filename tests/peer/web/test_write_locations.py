@@ -204,6 +204,26 @@ async def test_a_move_combines_the_ignore_files_as_a_scan_would(
     assert await error_code(web_ui, "ui.move", **move) == "private-path"
 
 
+@pytest.mark.parametrize("is_nested", [False, True])
+async def test_a_file_that_is_restored_elsewhere_is_not_published(
+    ana: Device, web_ui: WebUiClient, home_folder: Path, is_nested: bool
+) -> None:
+    synced = home_folder / "Documents/synced"
+    site = write(synced / "site" if is_nested else synced, {"config/b": "1"})
+    await ana.share(site, name="site")
+    write(site, {"config/prod.yml": "old"})
+    if is_nested:
+        await ana.sync.add("boats", synced)
+    await ana.sync.add("boats/site", site, exclude=["config/prod.yml"])
+    assert (await web_ui.ask("PUT", "/api/files/boats/prod.yml?folder=site/config", data=b"new"))[0] == 200
+    _, response = await web_ui.ask("POST", "/api/do/ui.trash", json={"group": "boats"})
+    (row,) = response["result"]["rows"]
+    _, response = await web_ui.ask("POST", "/api/do/ui.restore", json={"id": row["id"], "beside": True})
+    restored = Path(response["result"]["stored_at"])
+    assert restored.parents[1] == synced.parent
+    assert (restored.read_text(), (site / "config/prod.yml").read_text()) == ("old", "new")
+
+
 async def test_keeping_the_other_ignore_file_of_a_conflict_publishes_nothing(
     devices: Devices, ana: Device, web_ui: WebUiClient, home_folder: Path, tmp_path: Path
 ) -> None:
