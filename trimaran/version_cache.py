@@ -31,13 +31,15 @@ from msgspec import Struct
 from trimaran.reports import CachedVersion
 
 PROTECTED_SECONDS: Final = 86_400  # A version is never evicted this soon after a use.
+CACHE_DIRECTORY: Final = "version-cache"
+SHARE_PREFIX: Final = "share-"
 FILES: Final = "files"
 RECORD: Final = "record"
 WITHDRAWN: Final = "withdrawn"  # A marker beside the record. Only a pinned call returns such a version.
 STAGING: Final = "staging"
 BUILDING: Final = "building"  # A version's directory before it is complete.
 # The cache may be a link to a directory that has other content, which must never be deleted.
-_ANY_SHARE: Final = "share-" + "[0-9a-f]" * 32
+_ANY_SHARE: Final = SHARE_PREFIX + "[0-9a-f]" * 32
 
 
 class CachedFile(Struct, frozen=True, array_like=True, gc=False):
@@ -88,11 +90,11 @@ class VersionCache:
     """Finds and removes cached versions. All methods block, and may raise `OSError`."""
 
     def __init__(self, home: Path) -> None:
-        self._root = home / "version-cache"
+        self._root = home / CACHE_DIRECTORY
 
     def share_directory(self, group: str, name: str) -> Path:
         digest = hashlib.sha256(os.fsencode(f"{group}/{name}")).hexdigest()
-        return self._root / f"share-{digest[:32]}"
+        return self._root / f"{SHARE_PREFIX}{digest[:32]}"
 
     def version_directory(self, group: str, name: str, number: int, manifest_id: str) -> Path:
         return self.share_directory(group, name) / f"{number}-{manifest_id[:32]}"

@@ -240,3 +240,16 @@ async def test_keeping_the_other_ignore_file_of_a_conflict_publishes_nothing(
     paths = await eventually(lambda: ana.file_paths("boats/site"), lambda paths: conflict_copy not in paths)
     assert "pay.csv" not in paths
     await ana.until_sync(lambda folder: folder.questions)
+
+
+@pytest.mark.parametrize("is_on_other_disk", [False, True])
+async def test_no_version_can_be_planted_in_the_version_cache(
+    ana: Device, web_ui: WebUiClient, tmp_path: Path, is_on_other_disk: bool
+) -> None:
+    if is_on_other_disk:
+        (tmp_path / "disk").mkdir()
+        (ana.home / "version-cache").symlink_to(tmp_path / "disk")
+    await ana.share(write(tmp_path / "model", weights="good"))
+    cached = await ana.call(lambda client: client.cached_path("boats/model@1"))
+    planted = {"shared": "boats/model", "path": str(cached.resolve().parents[1] / "7-x")}
+    assert await error_code(web_ui, "sync.add", mode="receive-only", **planted) == "in-home"
