@@ -116,6 +116,11 @@ class Offers:
         versions = (version for held in self._of_share(group, share_id) for version in held.versions)
         return sorted(versions, key=lambda version: version.version_id)
 
+    def offers_any_version(self, group: GroupKey, share_id: int, name: str) -> bool:
+        """Return whether one of the `offered_versions` is listed under this name. It stops at the first match."""
+        rows = self._held.get(group, {}).get(share_id, {}).values()
+        return any(name in self.share_names((group, held.manifest_id)) for held in rows)
+
     def is_offered(self, key: SwarmKey) -> bool:
         """Return whether a manifest is held, and its group still lists it."""
         return bool(self._listed(key))
