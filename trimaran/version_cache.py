@@ -120,12 +120,18 @@ class VersionCache:
                 return version
         return None
 
-    def mark_withdrawn(self, version: StoredVersion) -> None:
-        """Keep unpinned calls from falling back to a version. This does not count as a use."""
+    def set_withdrawn(self, directory: Path, *, is_withdrawn: bool) -> None:
+        """Set whether unpinned calls must not fall back to a version. This does not count as a use."""
+        marker = directory / WITHDRAWN
+        if marker.exists() == is_withdrawn:
+            return
         with suppress(FileNotFoundError), self._locked(fcntl.LOCK_EX):
-            used_at = version.directory.stat().st_mtime
-            (version.directory / WITHDRAWN).touch()
-            os.utime(version.directory, (used_at, used_at))
+            used_at = directory.stat().st_mtime
+            if is_withdrawn:
+                marker.touch()
+            else:
+                marker.unlink()
+            os.utime(directory, (used_at, used_at))
 
     def versions(self, share: Path | None = None) -> list[StoredVersion]:
         """Return all versions, or those in one share's directory, least recently used first."""

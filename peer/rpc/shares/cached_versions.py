@@ -39,7 +39,7 @@ async def fetch(host: Host, group: str, name: str, number: Count | None, on_prog
     except NotFoundError:
         if number is None:  # The share was deleted, and must not reappear during an outage.
             for cached in await asyncio.to_thread(cache.versions, cache.share_directory(group, name)):
-                await asyncio.to_thread(cache.mark_withdrawn, cached)
+                await asyncio.to_thread(cache.set_withdrawn, cached.directory, is_withdrawn=True)
         raise
     if number is None and version.is_busy:  # Half-written versions are skipped, as mirrors skip them.
         history = await read_history(host, group, name)
@@ -49,6 +49,7 @@ async def fetch(host: Host, group: str, name: str, number: Count | None, on_prog
         async with engine.lock(("cache", group, name)):
             if not await asyncio.to_thread(cache.use, directory):  # Another call may have added it meanwhile.
                 await _download(host, cache, version, directory, on_progress, is_pinned=number is not None)
+    await asyncio.to_thread(cache.set_withdrawn, directory, is_withdrawn=False)  # Its share may be restored.
     return str(directory / FILES)
 
 
@@ -118,14 +119,16 @@ async def _still_listed(host: Host, version: t.FileView, cached: list[StoredVers
     """Return the cached versions of a share that the trackers list, and mark those that may have been withdrawn."""
     history = await read_history(host, version.group, version.name)
     known, listed = {(found.version, found.manifest_id) for found in history}, []
+    cache = VersionCache(host.home.folder)
     for other in cached:
         if (other.record.version, other.record.manifest_id) in known:
             listed.append(other)
+            await asyncio.to_thread(cache.set_withdrawn, other.directory, is_withdrawn=False)
         elif (
             other.record.share_id != version.file_id
             or other.record.version_id < history[-1].withdrawn_revision
         ):
-            await asyncio.to_thread(VersionCache(host.home.folder).mark_withdrawn, other)
+            await asyncio.to_thread(cache.set_withdrawn, other.directory, is_withdrawn=True)
     return listed
 
 

@@ -14,7 +14,7 @@ from testkit.files import read, write
 from testkit.peers.devices import Device, Devices, fails, fast
 from testkit.waiting import until
 from trimaran.reports import Progress
-from trimaran.version_cache import PROTECTED_SECONDS
+from trimaran.version_cache import PROTECTED_SECONDS, VersionCache
 
 MIB = 1 << 20
 
@@ -79,6 +79,7 @@ async def test_a_modified_file_does_not_reach_the_next_version(devices: Devices,
     vocab = await cached(ana, "boats/model") / "vocab"
     vocab.chmod(0o644)
     vocab.write_text("xyz")
+    os.utime(vocab, (0, 0))  # On a fast machine, both writes could get the same time.
     await ana.share(write(model, weights="22"), replace=True)
     assert read(await cached(ana, "boats/model")) == read(model)
 
@@ -175,3 +176,25 @@ async def test_a_deleted_share_is_no_fallback_for_its_successor(devices: Devices
     with pytest.raises(trimaran.errors.UnfinishedError):
         await cached(ben, "boats/model")
     assert len(await ben.call(lambda client: client.cache.clear())) == 1
+
+
+async def test_a_restored_share_is_a_fallback_again(devices: Devices, tmp_path: Path) -> None:
+    ana, ben = await devices.add("ana"), await devices.add("ben", timings=fast(give_up_seconds=5))
+    await ana.share(model := write(tmp_path / "model", weights="first"))
+    first = await cached(ben, "boats/model")
+
+    async def delete_and_restore() -> None:
+        await ana.rm("boats/model")
+        await fails("not-found", cached(ben, "boats/model"))
+        assert VersionCache(ben.home).find("boats", "model", None) is None
+        await ana.call(lambda client: client.restore("boats/model"))
+
+    await delete_and_restore()
+    assert await cached(ben, "boats/model") == first
+    assert VersionCache(ben.home).find("boats", "model", None) is not None
+
+    await delete_and_restore()
+    await ana.share(write(model, weights="second"), replace=True)
+    await ana.stop()
+    with pytest.warns(UserWarning, match="Using the cached boats/model@1"):
+        assert await cached(ben, "boats/model") == first
