@@ -40,7 +40,8 @@ class PublishVersion(Command, Operation[FileResponse], tag="version.publish"):
     `version_id` of the current version. Versions that a file watcher published (`is_automatic`) are pruned by age.
     For 30 days, that applies to the versions of a folder only if their author lists them in `redundant_stamps`.
     `machine` is the id of the publisher's device. A replica on that device is never sufficient as the only
-    replica of the version. `editors` applies only if the request creates the file.
+    replica of the version. `editors` applies only if the request creates the file. `is_restore` marks a version
+    that brings back earlier content, and affects only how the history is displayed.
 
     `lineage` lists the versions whose changes this one includes. The default is those of the current version. It
     must end with the stamp that the new version gets. An access key cannot include versions that were lost in a
@@ -73,6 +74,7 @@ class PublishVersion(Command, Operation[FileResponse], tag="version.publish"):
     lineage: Lineage | None = None
     withdrawn_revision: Annotated[int | None, InRequest(Number | None)] = None
     redundant_stamps: Annotated[tuple[Stamp, ...], Meta(max_length=limits.HISTORY_PER_FILE_MAX)] = ()
+    is_restore: bool = False
 
 
 @Route("POST", "/v1/groups/{group}/files/{name}/versions", allows_keys=True)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import functools
-import re
 import time
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
@@ -34,8 +33,6 @@ from trimaran.values import parse_path_in_group, parse_shared_name
 
 FETCH_SECONDS: Final = 10.0  # The wait for all manifests that this device lacks.
 _VERBS: Final = {"added": "added", "changed": "edited", "removed": "deleted", "renamed": "renamed"}
-# The default messages of `restore`, which nothing else distinguishes from an edit.
-_RESTORE_MESSAGE: Final = re.compile(r"Restore (deleted files|(a path from )?version \d+)")
 _EMPTY: Final = Manifest.of("folder", ())
 
 
@@ -305,7 +302,7 @@ def _history_entry(version: t.FileView, own: Sequence[r.Difference]) -> r.Histor
         available = "yes" if version.seeders else "maybe"
     verb = "changed" if version.parent_id else "shared"
     summary = _summary(version.shared_by, own) if own else f"{version.shared_by} {verb} {version.name}"
-    if _RESTORE_MESSAGE.fullmatch(version.message):
+    if version.is_restore:
         restored = [change.path for change in own if change.change != "removed"]
         summary = f"{version.shared_by} restored {format_names(restored or [version.name], 2)}"
     return convert_struct(

@@ -70,7 +70,9 @@ async def remove(host: Host, shared: str) -> t.Done:
     if not deletions:
         raise _no_such_path(history[-1], path)
     manifest = await asyncio.to_thread(parent.edited, deletions, parent.busy)
-    published = await _publish_edit(engine, history, parent, manifest, "", is_seeded_by_replica=False)
+    published = await _publish_edit(
+        engine, history, parent, manifest, "", is_restore=False, is_seeded_by_replica=False
+    )
     await _update_send_only_folders(host, published)
     return t.Done(revision=published.version_id)
 
@@ -332,7 +334,9 @@ async def _publish_restore(
     copies = (await host.read(t.ListCopies(head.group, head.name, version=head.version))).copies
     is_seeded = copies.replicas > 0 and bool(_file_hashes(entries))
     parent = await engine.downloads.manifest_of(head)
-    return await _publish_edit(engine, history, parent, manifest, message, is_seeded_by_replica=is_seeded)
+    return await _publish_edit(
+        engine, history, parent, manifest, message, is_restore=True, is_seeded_by_replica=is_seeded
+    )
 
 
 def _file_hashes(entries: Sequence[Entry]) -> set[bytes]:
@@ -346,6 +350,7 @@ async def _publish_edit(
     manifest: Manifest,
     message: str,
     *,
+    is_restore: bool,
     is_seeded_by_replica: bool,
 ) -> t.FileView:
     """Publish an edited copy of the head's manifest `parent`.
@@ -370,6 +375,7 @@ async def _publish_edit(
                 stamped,
                 parent_id=head.version_id,
                 message=message,
+                is_restore=is_restore,
                 lineage=lineage,
             )
             break

@@ -59,6 +59,7 @@ def file_view(state: State, group: str, name: str, row: File) -> FileView:
         era=row.era,
         is_busy=row.is_busy,
         is_automatic=row.is_automatic,
+        is_restore=row.is_restore,
         lineage=row.lineage,
         prior_withdrawal=row.prior_withdrawal,
         timeline=row.timeline,
@@ -132,6 +133,7 @@ def new_file(command: PublishVersion, revision: int) -> File:
         is_automatic=command.is_automatic,
         publisher_device_id=command.machine,
         is_busy=command.is_busy,
+        is_restore=command.is_restore,
         editors=command.editors,
     )
 

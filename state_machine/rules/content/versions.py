@@ -199,6 +199,7 @@ def revert_file(state: State, command: RevertFile, draft: Draft) -> Any:
         revision=draft.revision,
         message=command.message,
         is_automatic=False,
+        is_restore=True,
         lineage=replace(lineage, revert_stamp=lineage.stamp),
     )
     view = _add_version(state, draft, group, name, new, actor)

@@ -114,6 +114,20 @@ async def test_autosaves_of_one_file_do_not_erase_the_history_of_another(
     await arrives(work / "contract", "agreed")
 
 
+async def test_a_restore_is_named_as_such_whatever_its_message(devices: Devices, tmp_path: Path) -> None:
+    ana, work = await devices.add("ana"), write(tmp_path / "work", plan="one", todo="one")
+    await ana.share(work)
+    await ana.get(SHARE, tmp_path / "first")
+    await ana.share(write(work, plan="two", todo="two"), replace=True, message="Restore version 1")
+    await ana.restore(f"{SHARE}@1/plan", message="undo the plan")
+    await ana.restore(f"{SHARE}@2", message="undo that")
+    assert (await summaries(ana, SHARE))[1:] == [
+        (2, "ana edited plan, todo"),
+        (3, "ana restored plan"),
+        (4, "ana restored plan"),
+    ]
+
+
 async def test_a_member_without_the_folder_sees_who_changed_and_deleted_what(
     devices: Devices, tmp_path: Path
 ) -> None:
