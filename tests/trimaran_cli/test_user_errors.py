@@ -49,6 +49,25 @@ def test_unexpected_error_writes_a_crash_log_instead_of_a_traceback(
 
 
 @pytest.mark.parametrize(
+    ("command", "may_take_effect"),
+    [("status", False), ("sync list", False), ("get crew/a", False), ("rm list", True), ("sync pause", True)],
+)
+def test_only_an_interrupted_change_may_have_taken_effect(
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+    command: str,
+    may_take_effect: bool,
+) -> None:
+    def interrupted(_argv: list[str]) -> int:
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(front, "_run", interrupted)
+    assert front.dispatch([*command.split(), "--home", str(tmp_path)]) == Exit.INTERRUPTED
+    assert ("may have taken effect" in capsys.readouterr().err) == may_take_effect
+
+
+@pytest.mark.parametrize(
     ("error", "exit_code", "code"),
     [
         (KeyboardInterrupt(), Exit.INTERRUPTED, "interrupted"),

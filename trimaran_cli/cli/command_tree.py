@@ -85,6 +85,10 @@ COMMANDS: dict[str, dict[str, str]] = {
         "demo demo:demo": "Watch a download survive the loss of a tracker and a seeder, on this device.",
     },
 }
+# The commands that have subcommands.
+COMMAND_GROUPS = frozenset(
+    entry.split()[0] for commands in COMMANDS.values() for entry in commands if entry.endswith(":app")
+)
 # All parsers share these objects.
 _GROUPS = [Group(title, sort_key=index) for index, title in enumerate(COMMANDS)]
 

@@ -32,7 +32,7 @@ from trimaran_cli.output import Output, recorded_hints
 from trimaran_cli.signals import treat_signals_as_ctrl_c
 
 from .arguments import command_first, expand_stdio_dashes, menu_environment, selected_home
-from .command_tree import build_app, overview
+from .command_tree import COMMAND_GROUPS, build_app, overview
 from .usage_errors import parser_error
 
 # Parameters that name a directory with private keys, whose ownership must be checked.
@@ -48,21 +48,6 @@ _WITHOUT_ACCOUNT = (
     "stop",
     "logout",
     "--complete-names",
-)
-_COMMAND_GROUPS = (
-    "cache",
-    "cluster",
-    "device",
-    "group",
-    "invite",
-    "key",
-    "link",
-    "member",
-    "replica",
-    "sync",
-    "tracker",
-    "transfer",
-    "trash",
 )
 # Commands and subcommands that change nothing.
 _QUERIES = ("cat", "diff", "doctor", "list", "log", "ls", "netcheck", "rollout", "status", "verify")
@@ -202,7 +187,7 @@ def _interrupted_error(interrupt: KeyboardInterrupt, words: Sequence[str]) -> Tr
         error.outcome = "definite" if INPUT_DISCARDED in notes else "indefinite"
     elif command == "get":
         error.outcome = "definite"
-    elif command in _QUERIES or (command in _COMMAND_GROUPS and subcommand in _QUERIES):
+    elif command in _QUERIES or (command in COMMAND_GROUPS and subcommand in _QUERIES):
         error.outcome, error.hint = "definite", ""
     return error
 
