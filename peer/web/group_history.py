@@ -23,7 +23,6 @@ from trimaran.errors import TrimaranError, UnavailableError
 ShareCount = Annotated[int, Meta(ge=1, le=10_000)]
 
 ROWS_MAX: Final = 200
-VERSIONS_PER_SHARE: Final = 50
 CONCURRENT_SHARES: Final = 4
 
 
@@ -61,7 +60,7 @@ async def list_changes(host: Host, group: str, shares: ShareCount = 20) -> Listi
     listing = Listing(has_more_shares=len(heads) > shares)
 
     async def read(name: str) -> list[Row]:
-        changes = await history.recent_changes(host, group, name, VERSIONS_PER_SHARE)
+        changes = await history.recent_changes(host, group, name, ROWS_MAX)
         return [Row(name=name, at=change.shared_at, text=change.summary) for change in changes]
 
     rows = await _read_each(heads[:shares], read, listing.warnings)
