@@ -1,6 +1,6 @@
 // The Changes and Trash tabs of a group, and the "Show in folder" action.
 
-import { html, useState } from "/preact.js";
+import { html, useEffect, useState } from "/preact.js";
 import { callAction } from "/api.js";
 import {
   CopyField,
@@ -19,6 +19,7 @@ import { isAdmin } from "/roles.js";
 import { folderRoute } from "/routes.js";
 
 const SHARES_AT_FIRST = 20;
+const SEARCH_DEBOUNCE_MS = 300; // Each search reads the history again.
 
 const showMessage = (title, content) => {
   showDialog((close) => html`<${Dialog} title=${title} onClose=${close}>${content}<//>`);
@@ -97,7 +98,12 @@ async function restoreInGroup(group, row) {
 
 /** One list of deleted files, deleted shares, and local changes that were replaced. `files` are the group's shares. */
 export function Trash({ group, files }) {
+  const [typed, setTyped] = useState("");
   const [search, setSearch] = useState("");
+  useEffect(() => {
+    const timer = setTimeout(() => setSearch(typed), SEARCH_DEBOUNCE_MS);
+    return () => clearTimeout(timer);
+  }, [typed]);
   const [busy, error, run, clearError] = useAction();
   const [listing, footer] = useListing("ui.trash", { group: group.name, search }, [busy, revisionOf(files)]);
   const restoreButton = (row) => {
@@ -117,9 +123,9 @@ export function Trash({ group, files }) {
   return html`<section class="history" aria-label="Trash">
     <div class="row"><p class="quiet grow">Deleted files are kept for up to 30 days. For the earlier versions of a file, open it.</p>
       ${
-        (search || listing?.total > 8) &&
-        html`<input type="search" aria-label="Search the trash" placeholder="Search" value=${search}
-        onInput=${(event) => setSearch(event.target.value)}/>`
+        (typed || search || listing?.total > 8) &&
+        html`<input type="search" aria-label="Search the trash" placeholder="Search" value=${typed}
+        onInput=${(event) => setTyped(event.target.value)}/>`
       }</div>
     ${error && html`<${ErrorNote} error=${error} onClose=${clearError}/>`}
     ${listing?.total === 0 && html`<p>${search ? "No matching files in the trash." : "The trash is empty."}</p>`}
