@@ -12,12 +12,15 @@ import importlib
 import os
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 from urllib.parse import quote
 
+import msgspec
+
+from peer.home.saved_setting import SavedSetting
 from peer.paths import base_name, conflict_original_path
 from peer.rpc.admin import groups, tracker_offers
 from peer.rpc.host import Host
@@ -38,6 +41,7 @@ REQUEST_SECONDS_MAX: Final = 5.0  # For the trackers, and for the desktop.
 # Measured in `Timings.notice_seconds`: the pause between notifications, the interval at which requests are polled, and
 # how long a notice must be gone before it counts as new again.
 QUIET_ROUNDS: Final = 12
+_SETTING: Final = "join-requests"  # The groups whose answer the user has not been told.
 
 
 class Notice(NamedTuple):
@@ -76,6 +80,10 @@ def folder_notices(folder: SyncFolder) -> Iterator[Notice]:
         yield Notice((folder.folder,), f"{name} is not in sync: {reason}", is_stall=True)
 
 
+def _request_notice(group: str, text: str) -> Notice:
+    return Notice((text,), text, f"group/{quote(group, safe='')}/people")
+
+
 class Notifications:
     """Collects the notices of one daemon, and shows the new ones together. Use it only on the event loop."""
 
@@ -90,7 +98,6 @@ class Notifications:
         self._failures = 0
         self._requests: list[Notice] = []
         self._requests_due_at = 0.0
-        self._asked_groups: set[str] = set()  # The groups that the user has asked to join.
 
     def requests_changed(self) -> None:
         self._requests_due_at = 0.0
@@ -140,14 +147,31 @@ class Notifications:
             (request.group, f"{request.user} asks to join {request.group}.")
             for request in await groups.pending_join_requests(self._host)
         ]
-        for group in await groups.list_groups(self._host, own=True):
-            if not group.role:
-                self._asked_groups.add(group.name)
-            elif group.name in self._asked_groups:
-                found.append((group.name, f"Your request to join {group.name} was accepted."))
-            approvals = await tracker_offers.pending_approvals(self._host, group.name, group.role)
-            found += [(group.name, text) for text in approvals]
-        return [Notice((text,), text, f"group/{quote(group, safe='')}/people") for group, text in found]
+        roles = {group.name: group.role for group in await groups.list_groups(self._host, own=True)}
+        for group, role in roles.items():
+            approvals = await tracker_offers.pending_approvals(self._host, group, role)
+            found += [(group, text) for text in approvals]
+        return [_request_notice(group, text) for group, text in found] + await self._acceptances(roles)
+
+    async def _acceptances(self, roles: Mapping[str, str | None]) -> list[Notice]:
+        """Return the accepted join requests that were not shown yet. `roles` has no role for a pending request.
+
+        The pending requests are saved, because the answer often comes while this device is off.
+        """
+        awaited = {group for group, role in roles.items() if not role}
+        database = (await self._host.engine()).store.database
+        setting = SavedSetting(database, _SETTING, lambda: msgspec.msgpack.encode(sorted(awaited)))
+        saved = await asyncio.to_thread(setting.load, set[str]) or set()
+        notices = []
+        for group in sorted(saved):
+            notice = _request_notice(group, f"Your request to join {group} was accepted.")
+            if roles.get(group) and notice.key not in self._shown:
+                notices.append(notice)
+                awaited.add(group)
+        if awaited != saved:
+            setting.mark_changed()
+            await setting.save()
+        return notices
 
     async def _show(self, notices: list[Notice]) -> bool:
         """Send one notification, and return whether the desktop has taken it."""

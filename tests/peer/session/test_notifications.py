@@ -143,13 +143,17 @@ async def test_requests_are_escaped_and_a_click_opens_their_page(
     await desktop.until_shown("cho/cho offers to store a replica of boats.")
 
 
-async def test_an_accepted_request_is_reported(desktop: Desktop, devices: Devices, ana: Device) -> None:
+async def test_a_request_that_is_accepted_while_the_device_is_off_is_reported(
+    desktop: Desktop, devices: Devices, ana: Device
+) -> None:
     owner = await devices.trackers.user("eve")
     await devices.trackers.group("club", owner)
     await ana.call(lambda client: client.groups.join("club"))
     await ask_to_join(devices, "ben")
     await desktop.until_shown("ben asks")  # Ana's daemon has now seen her own request too.
+    await ana.stop()
     await devices.trackers.member("club", "ana", "accept", owner)
+    await ana.start()
     await desktop.until_shown("Your request to join club was accepted.")
 
 
