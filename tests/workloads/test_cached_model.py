@@ -59,5 +59,6 @@ def test_two_processes_load_a_real_model(deployment: Deployment, monkeypatch: py
     assert [loader.last_weight() for loader in pinned] == [0.25, 0.5]
     assert not (server.home / "control.sock").exists(), "a pinned version needs no daemon"
     assert Loader(server, "crew/model").last_weight() == 0.5
+    assert sorted(row["version"] for row in server.cli.answer("cache", "list")) == [1, 2]
     assert server.cli.answer("cache", "clear") == []
     assert len(server.cli.answer("cache", "clear", "--in-use")) == 2

@@ -293,6 +293,18 @@ async def test_a_save_on_a_device_with_selective_sync_causes_no_alarm(crew: Crew
     await says(crew, "No: this device has changes to site that are not published.")
 
 
+async def test_a_folder_that_no_device_has_in_full_is_not_shown_with_zero_copies(crew: Crew) -> None:
+    ana, site = crew["ana"], write(crew.directory / "site", notes="one", raw="large")
+    ben = await crew.start("ben")
+    await ana.share(site)
+    await ben.sync.add("boats/site", crew.directory / "bens", exclude=["raw"])
+    await ben.until_sync(lambda folder: folder.sync_state == "up-to-date")
+    await ana.call(lambda client: client.unshare("boats/site", force=True))
+    await eventually(
+        lambda: ben.ls("boats"), lambda shares: format_copies(shares[0].copies) == "no full copy"
+    )
+
+
 async def test_a_device_withdraws_its_tracker_offer_from_all_groups(crew: Crew) -> None:
     await crew.start("ben")
 

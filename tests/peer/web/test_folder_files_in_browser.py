@@ -91,6 +91,22 @@ async def test_move_link_delete_and_restore(devices: Devices, browser: Browser, 
     await take_screenshot(page, "changes")
 
 
+async def test_search_the_trash(devices: Devices, browser: Browser, home_folder: Path) -> None:
+    ana = await devices.add("ana")
+    drafts = {f"draft-{number}": "text" for number in range(9)}
+    await ana.share(site := write(home_folder / "site", drafts | {"index": "text"}))
+    for name in drafts:
+        (site / name).unlink()
+    await ana.share(site, replace=True, allow_mass_deletion=True)
+    page = await browser.open(await ana.ui())
+    await page.get_by_role("link", name="Trash").click()
+    await page.get_by_label("Search the trash").press_sequentially("draft-7")
+    trashed = page.get_by_role("region", name="Trash").get_by_role("listitem")
+    await trashed.filter(has_text="draft-1").wait_for(state="detached")
+    await trashed.filter(has_text="draft-7").wait_for()
+    assert await trashed.count() == 1
+
+
 async def test_a_pdf_is_drawn_in_a_sandbox(devices: Devices, browser: Browser, home_folder: Path) -> None:
     folder = write(home_folder / "Print", {"broken.pdf": "<script>alert(1)</script>"})
     with PdfPages(folder / "brochure.pdf") as pdf:

@@ -16,6 +16,7 @@ import pytest
 
 from peer.manifest import FileEntry, Manifest
 from peer.rpc.admin.groups import list_groups
+from peer.settings import notifications_enabled
 from peer.sharing.publish import publish_manifest
 from peer.storage.trash import TRASH
 from peer.web import browsing
@@ -670,6 +671,15 @@ async def test_what_is_dropped_or_created_in_a_folder_stays_in_its_share(
     expected = {"logo/old", "logo/dropped/deep/new", "logo/picked/one"}
     await eventually(lambda: ana.file_paths("boats/work"), lambda paths: set(paths) == expected)
     assert len(await ana.ls("boats")) == 1
+
+
+async def test_turn_notifications_off(devices: Devices, browser: Browser) -> None:
+    ana = await devices.add("ana")
+    page = await browser.open(await ana.ui())
+    await page.get_by_role("link", name="Settings").click()
+    assert notifications_enabled(ana.options)
+    await page.get_by_label("Notify me of conflicts").uncheck()
+    await until(lambda: not notifications_enabled(ana.options))
 
 
 async def test_set_bandwidth_limits(devices: Devices, browser: Browser) -> None:
