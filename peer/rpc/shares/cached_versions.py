@@ -22,10 +22,10 @@ from peer.rpc.shares.versions import read_history
 from peer.storage.cache_builder import CacheBuilder, unmodified_files
 from peer.storage.index import ContentLocation, FileStatus
 from trimaran import reports as r
-from trimaran.errors import ConflictError, NotFoundError
+from trimaran.errors import ConflictError, NotFoundError, UnavailableError
 from trimaran.hints import command_line
 from trimaran.rpc.cache import Cache
-from trimaran.version_cache import BUILDING, FILES, STAGING, StoredVersion, VersionCache
+from trimaran.version_cache import BUILDING, FILES, STAGING, WITHDRAWN, StoredVersion, VersionCache
 
 PROGRESS_SECONDS: Final = 0.5
 LINK_SOURCES_MAX: Final = 8  # The most recently used versions in which unchanged files are looked for.
@@ -49,7 +49,12 @@ async def fetch(host: Host, group: str, name: str, number: Count | None, on_prog
         async with engine.lock(("cache", group, name)):
             if not await asyncio.to_thread(cache.use, directory):  # Another call may have added it meanwhile.
                 await _download(host, cache, version, directory, on_progress, is_pinned=number is not None)
-    await asyncio.to_thread(cache.set_withdrawn, directory, is_withdrawn=False)  # Its share may be restored.
+    if await asyncio.to_thread((directory / WITHDRAWN).exists) and not await offline.is_outage_confirmed(
+        host
+    ):
+        # Its share may have been restored. Only a tracker can tell, because the saved group view may be stale.
+        with suppress(UnavailableError):
+            await _still_listed(host, version, await asyncio.to_thread(cache.versions, directory.parent))
     return str(directory / FILES)
 
 
@@ -116,7 +121,7 @@ async def _report_progress(download: Download, on_progress: r.OnProgress) -> Non
 
 
 async def _still_listed(host: Host, version: t.FileView, cached: list[StoredVersion]) -> list[StoredVersion]:
-    """Return the cached versions of a share that the trackers list, and mark those that may have been withdrawn."""
+    """Return the cached versions of a share that the trackers list, and mark exactly those that may be withdrawn."""
     history = await read_history(host, version.group, version.name)
     known, listed = {(found.version, found.manifest_id) for found in history}, []
     cache = VersionCache(host.home.folder)
