@@ -11,10 +11,13 @@ import aiohttp
 import pytest
 
 from peer.paths import conflict_copy_path
-from testkit.files import paths_below, write
+from peer.storage.unsafe_paths import reject_homes
+from testkit.files import arrives, paths_below, write
 from testkit.peers.devices import Device, Devices
 from testkit.peers.web_ui import WebUiClient
 from testkit.waiting import eventually
+from trimaran.errors import DeniedError
+from trimaran.version_cache import VersionCache
 
 REJECTED = "unsafe-location"
 
@@ -253,3 +256,13 @@ async def test_no_version_can_be_planted_in_the_version_cache(
     cached = await ana.call(lambda client: client.cached_path("boats/model@1"))
     planted = {"shared": "boats/model", "path": str(cached.resolve().parents[1] / "7-x")}
     assert await error_code(web_ui, "sync.add", mode="receive-only", **planted) == "in-home"
+
+
+@pytest.mark.parametrize("receiver", ["links/get-1", "clusters/second", "."])
+def test_a_linked_version_cache_is_protected_from_the_other_homes(tmp_path: Path, receiver: str) -> None:
+    home = write(tmp_path / "home", {"clusters/second/config.toml": ""})
+    for owner, disk in ((home, tmp_path / "one"), (home / "clusters/second", tmp_path / "two")):
+        (owner / "version-cache").symlink_to(write(disk, notes="mine"))
+        reject_homes(home / receiver, disk / "photos")
+        with pytest.raises(DeniedError):
+            reject_homes(home / receiver, VersionCache(owner).share_directory("boats", "model").resolve())
