@@ -11,7 +11,9 @@ from cluster.api import types as t
 from peer.errors import require_valid_name
 from peer.manifest import Entry, FileEntry, FolderEntry, Manifest
 from peer.rpc.host import Host, handles
+from peer.rpc.shares.conflicts import change_files, keeping_private
 from peer.rpc.shares.files import show_file
+from peer.storage.ignores import is_rule_file
 from peer.storage.index import TrashRow
 from peer.storage.trash import ID_CHARS, Trash, location, may_hold_links
 from state_machine import commands as c
@@ -179,7 +181,7 @@ async def list_trash(host: Host, below: Path | None) -> list[r.TrashEntry]:
 @handles(declared.Trash.restore)
 async def restore(host: Host, what: Path, to: Path | None) -> list[r.TrashEntry]:
     """Restore the trash entry whose id is `what`, or else the newest entry of each path at or below `what`."""
-    trash, rows = await find_trash(host, None)
+    _, rows = await find_trash(host, None)
     rows = [row for row in rows if row.stored[:ID_CHARS] == what.name] or (await find_trash(host, what))[1]
     if not rows:
         raise NotFoundError(
@@ -198,7 +200,7 @@ async def restore(host: Host, what: Path, to: Path | None) -> list[r.TrashEntry]
     for path, row in reversed(newest.items()):  # If two entries conflict, the newer one wins.
         folder, inner = (Path(row.folder), row.path) if to is None else (to, str(path.relative_to(above)))
         try:
-            await asyncio.to_thread(trash.restore, row, folder, inner)
+            await _restore_entry(host, row, folder, inner)
             restored.append(trash_entry(row, folder / inner))
         except FileExistsError:
             taken.append(replace(trash_entry(row), path=str(folder / inner), stays=True))
@@ -215,6 +217,22 @@ async def restore(host: Host, what: Path, to: Path | None) -> list[r.TrashEntry]
             hint=f"Restore it into another folder: {command_line('trash restore', what.name if len(rows) == 1 else what, output='restored')}",
         )
     return sorted(restored + taken, key=lambda entry: entry.path)
+
+
+async def _restore_entry(host: Host, row: TrashRow, folder: Path, path: str) -> None:
+    """Restore a trash entry to `path` below `folder`. It may be an ignore file that another member has written."""
+    engine = await host.engine()
+    copies = engine.sync.copies.at(str(folder / path.partition("/")[0]))
+    live = next((live for live in copies if live.synced_folder is not None), None)
+    if live is None or not is_rule_file(path):
+        await asyncio.to_thread(engine.trash.restore, row, folder, path)
+        return
+
+    def restore_rules(trash: Trash) -> None:
+        with keeping_private(live, path):
+            trash.restore(row, folder, path)
+
+    await change_files(host, live, restore_rules)
 
 
 @handles(declared.Trash.empty)

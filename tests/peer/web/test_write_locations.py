@@ -266,3 +266,25 @@ def test_a_linked_version_cache_is_protected_from_the_other_homes(tmp_path: Path
         reject_homes(home / receiver, disk / "photos")
         with pytest.raises(DeniedError):
             reject_homes(home / receiver, VersionCache(owner).share_directory("boats", "model").resolve())
+
+
+async def test_restoring_the_ignore_file_of_another_member_publishes_nothing(
+    devices: Devices, ana: Device, web_ui: WebUiClient, home_folder: Path, tmp_path: Path
+) -> None:
+    site = write(home_folder / "site", {".trimaranignore": "*.csv", "hr/b": "1"})
+    await ana.sync.add("boats/site", site)
+    ben, bens = await devices.add("ben"), tmp_path / "bens"
+    await ben.sync.add("boats/site", bens)
+    await arrives(bens / "hr/b", "1")
+    write(bens, {"hr/.trimaranignore": "!*.csv"})
+    await arrives(site / "hr/.trimaranignore", "!*.csv")
+    (bens / "hr/.trimaranignore").unlink()
+    (entry,) = await eventually(lambda: ana.call(lambda client: client.trash.list()))
+    await ana.until_sync(lambda folder: folder.sync_state == "up-to-date")
+    write(site, {"hr/pay.csv": "1"})
+    assert (await web_ui.ask("POST", "/api/do/ui.restore", json={"id": entry.id}))[0] == 200
+    paths = await eventually(
+        lambda: ana.file_paths("boats/site"), lambda paths: "hr/.trimaranignore" in paths
+    )
+    assert "hr/pay.csv" not in paths
+    await ana.until_sync(lambda folder: folder.questions)
