@@ -9,6 +9,7 @@ Every action that writes must first pass `check_share_path`, which rejects locat
 from __future__ import annotations
 
 import asyncio
+import os
 from pathlib import Path
 
 from peer.errors import require_valid_name
@@ -83,7 +84,12 @@ class LocalFiles:
         """Restore a trash entry to its original path or, with `beside`, into a new folder that is not synced."""
         row = await self._find_in_trash(id)
         folder = _trash_of(row).parents[1]
-        to = await self._outside_synced_folders(folder) / f"restored-{row.id}" if beside else None
+        to = None
+        if beside:
+            parent = await self._outside_synced_folders(folder)
+            if not await asyncio.to_thread(os.access, parent, os.W_OK):  # The folder may be a mount point.
+                parent = await self._outside_synced_folders(Path.home())
+            to = parent / f"restored-{row.id}"
         await check_share_path(to or folder / Path(row.path).relative_to(folder).parts[0])
         return (await versions.restore(self._host, Path(row.id), to))[0]
 

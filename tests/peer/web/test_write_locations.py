@@ -288,3 +288,16 @@ async def test_restoring_the_ignore_file_of_another_member_publishes_nothing(
     )
     assert "hr/pay.csv" not in paths
     await ana.until_sync(lambda folder: folder.questions)
+
+
+async def test_a_file_from_a_mount_point_is_restored_in_the_home_directory(
+    ana: Device, web_ui: WebUiClient, home_folder: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    site = write(home_folder / "media/usb", notes="old")
+    await ana.sync.add("boats/site", site)
+    assert (await web_ui.ask("PUT", "/api/files/boats/notes?folder=site", data=b"new"))[0] == 200
+    (entry,) = await ana.call(lambda client: client.trash.list())
+    access = os.access  # Permissions would not stop root, so the parent only claims to be read-only.
+    monkeypatch.setattr(os, "access", lambda path, *more: path != site.parent and access(path, *more))
+    _, response = await web_ui.ask("POST", "/api/do/ui.restore", json={"id": entry.id, "beside": True})
+    assert Path(response["result"]["stored_at"]).parents[1] == home_folder
