@@ -38,7 +38,10 @@ class Cache(RpcNamespace):
 
     @rpc()
     def _fetch(self, group: str, name: str, number: int | None, on_progress: r.OnProgress | None) -> str:
-        """Download a version unless it is cached, and return its directory. None is the current version."""
+        """Download a version unless it is cached, and return its directory. None is the current version.
+
+        Raises `UnavailableError` if no tracker confirms which version is current, even if one was downloaded.
+        """
 
 
 def find_or_fetch(
@@ -57,9 +60,9 @@ def find_or_fetch(
         with _disk_errors():
             if (cached := cache.find(group, name, number)) is None:
                 raise
-        message = (
-            f"Using the cached {group}/{name}@{cached.record.version}, which may be outdated: {error.message}"
-        )
+        # An unfinished download lists every peer that it has tried, which is too much for a warning.
+        reason = "No device sends the current one." if isinstance(error, UnfinishedError) else error.message
+        message = f"Using the cached {group}/{name}@{cached.record.version}, which may be outdated. {reason}"
         warnings.warn(message, stacklevel=3)
         return cached.directory / FILES
 

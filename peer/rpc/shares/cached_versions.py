@@ -25,7 +25,7 @@ from trimaran import reports as r
 from trimaran.errors import ConflictError, NotFoundError, UnavailableError
 from trimaran.hints import command_line
 from trimaran.rpc.cache import Cache
-from trimaran.version_cache import BUILDING, FILES, STAGING, WITHDRAWN, StoredVersion, VersionCache
+from trimaran.version_cache import BUILDING, FILES, STAGING, StoredVersion, VersionCache
 
 PROGRESS_SECONDS: Final = 0.5
 LINK_SOURCES_MAX: Final = 8  # The most recently used versions in which unchanged files are looked for.
@@ -35,7 +35,7 @@ LINK_SOURCES_MAX: Final = 8  # The most recently used versions in which unchange
 async def fetch(host: Host, group: str, name: str, number: Count | None, on_progress: r.OnProgress) -> str:
     engine, cache = await host.engine(), VersionCache(host.home.folder)
     try:
-        version = await engine.downloads.find_version(group, name, number)
+        version, is_from_tracker = await engine.downloads.look_up_version(group, name, number)
     except NotFoundError:
         if number is None:  # The share was deleted, and must not reappear during an outage.
             for cached in await asyncio.to_thread(cache.versions, cache.share_directory(group, name)):
@@ -49,12 +49,10 @@ async def fetch(host: Host, group: str, name: str, number: Count | None, on_prog
         async with engine.lock(("cache", group, name)):
             if not await asyncio.to_thread(cache.use, directory):  # Another call may have added it meanwhile.
                 await _download(host, cache, version, directory, on_progress, is_pinned=number is not None)
-    if await asyncio.to_thread((directory / WITHDRAWN).exists) and not await offline.is_outage_confirmed(
-        host
-    ):
-        # Its share may have been restored. Only a tracker can tell, because the saved group view may be stale.
-        with suppress(UnavailableError):
-            await _still_listed(host, version, await asyncio.to_thread(cache.versions, directory.parent))
+    if is_from_tracker:  # The share may have been deleted and restored.
+        await asyncio.to_thread(cache.set_withdrawn, directory, is_withdrawn=False)
+    elif number is None:  # The caller falls back to the cache, and warns that a newer version may exist.
+        raise UnavailableError("No tracker with a quorum is reachable.", code="cluster-unavailable")
     return str(directory / FILES)
 
 

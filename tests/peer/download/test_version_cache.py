@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import time
+import warnings
 from pathlib import Path
 
 import pytest
@@ -12,6 +13,7 @@ import pytest
 import trimaran
 from testkit.files import read, write
 from testkit.peers.devices import Device, Devices, fails, fast
+from testkit.trackers.in_memory import unreachable
 from testkit.waiting import until
 from trimaran.reports import Progress
 from trimaran.version_cache import PROTECTED_SECONDS, VersionCache
@@ -198,3 +200,17 @@ async def test_a_restored_share_is_a_fallback_again(devices: Devices, tmp_path: 
     await ana.stop()
     with pytest.warns(UserWarning, match="Using the cached boats/model@1"):
         assert await cached(ben, "boats/model") == first
+
+
+async def test_every_call_during_an_outage_warns_unless_it_is_pinned(
+    devices: Devices, tmp_path: Path
+) -> None:
+    ana, ben = await devices.add("ana"), await devices.add("ben")
+    await ana.share(write(tmp_path / "model", weights="first"))
+    first = await cached(ben, "boats/model")
+    await ben.until_cached("model")  # The saved group view still names this version as the current one.
+    await unreachable(devices.trackers)
+    with pytest.warns(UserWarning, match="Using the cached boats/model@1.*No tracker"):
+        assert await cached(ben, "boats/model") == first
+    with warnings.catch_warnings(action="error", category=UserWarning):
+        assert await cached(ben, "boats/model@1") == first
