@@ -148,7 +148,7 @@ def parse_shared_name(text: str) -> tuple[str, str]:
         )
     if slash:
         raise usage_error(
-            f"“{text}” is inside a shared folder, and this command takes only whole folders.",
+            f"“{text}” is inside a shared folder, and only whole folders can be named here.",
             f"If you mean the whole folder, name it: {group}/{top_name}",
         )
     return group, name

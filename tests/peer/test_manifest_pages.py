@@ -93,7 +93,7 @@ BETWEEN = [file(f"a.{number:04}") for number in range(3000)]
         ([FIRST], "boundary"),
         ([[], []], "boundary"),
         ([list(FILES), []], "not a manifest"),
-        (pages_with(file("d00/../x")), "as a name"),
+        (pages_with(file("d00/../x")), "the special name"),
         (pages_with(LinkEntry("d00/link", "../..")), "out of the folder"),
         (pages_with(file("d00/huge", 1 << 63)), "a size outside"),
         (pages_with(file("z", 6, FILES[0].path)), "does not fit the size"),

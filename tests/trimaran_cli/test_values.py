@@ -70,7 +70,7 @@ def test_urls_are_complete_and_distinct() -> None:
 def test_only_some_commands_take_a_file_inside_a_shared_folder() -> None:
     assert parse_shared_name("crew/tree") == ("crew", "tree")
     for text in ("crew/tree/run.sh", "crew/tree/a/b", "crew/tree/"):
-        with pytest.raises(TrimaranError, match="takes only whole folders") as caught:
+        with pytest.raises(TrimaranError, match="only whole folders") as caught:
             parse_shared_name(text)
         assert (caught.value.exit_code, caught.value.hint) == (
             Exit.USAGE,
