@@ -6,8 +6,6 @@ The candidates come from the caller's own queries, so a suggestion reveals nothi
 from __future__ import annotations
 
 import asyncio
-import difflib
-from collections.abc import Collection
 from contextlib import suppress
 from pathlib import PurePath
 from typing import Any, Final
@@ -19,21 +17,11 @@ from state_machine.schema.names import is_key_user
 from trimaran.errors import TrimaranError
 from trimaran.formatting import format_names
 from trimaran.hints import command_line
+from trimaran.spelling import closest_name
 from trimaran.values import split_version
 
 LOOKUP_SECONDS_MAX: Final = 3.0
 _CODES: Final = ("denied", "not-found", "not-downloading", "not-shared", "not-shared-here", "not-synced")
-
-
-def closest_name(typed: str, names: Collection[str]) -> str | None:
-    """Return the name that `typed` is probably a misspelling of. None if it is one of `names`, or resembles none."""
-    if typed in names:
-        return None
-    by_folded = {name.casefold(): name for name in names}
-    matches = difflib.get_close_matches(typed.casefold(), by_folded, n=1)
-    if not matches:  # It may be only a first name.
-        matches = [name for name in by_folded if name.startswith(f"{typed.casefold()} ")]
-    return by_folded[matches[0]] if matches else None
 
 
 async def add_suggestion(host: Host, method: str, arguments: dict[str, Any], error: TrimaranError) -> None:

@@ -20,6 +20,7 @@ from trimaran.errors import ConflictError, NotFoundError, usage_error
 from trimaran.hints import command_line
 from trimaran.home import has_tracker
 from trimaran.rpc.devices import Devices
+from trimaran.spelling import closest_name
 
 APPROVAL_SECONDS: Final = 86_400  # How long an approved device may take to come online and join the cluster.
 
@@ -69,13 +70,17 @@ async def _find_offer(host: Host, group: str, device: str) -> TrackerOfferView:
     # Any member can choose a device's name, and must not get the CA's key in place of the user who was meant.
     if "/" not in device and not is_peer_id(device):
         raise usage_error("Name both the user and the device. Nothing was changed.", "Use USER/DEVICE.")
-    for offer in (await host.read(t.ListReplicas(group))).tracker_offers:
+    offers = (await host.read(t.ListReplicas(group))).tracker_offers
+    for offer in offers:
         if device in (offer.peer_id, device_label(offer)):
             return offer
+    hint = f"Run on that device: {command_line('cluster offer', group)}"
+    if match := closest_name(device, [device_label(offer) for offer in offers]):
+        hint = f"Did you mean {match}? {hint}"
     raise NotFoundError(
         f"{device} has not offered to run a tracker. Nothing was changed.",
         code="no-offer",
-        hint=f"Run on that device: {command_line('cluster offer', group)}",
+        hint=hint,
     )
 
 

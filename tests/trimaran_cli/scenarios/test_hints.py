@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from testkit.cli_users import Person
+from testkit.files import write
 from testkit.network.ports import free_base_port
 from testkit.processes import wait_until
 
@@ -108,6 +109,7 @@ def test_mistyped_and_misplaced_names_get_the_right_advice(ana: Person, tmp_path
     output_of(ana, "group", "create", "crew")
     output_of(ana, "share", str(source), "--group", "crew")
     groups = ana.answer("group", "list")
+    photos = write(tmp_path / "photos", a="1")
     for line, exit_code, advice in (
         (f"share {source} --group crwe", 3, "Did you mean crew?"),
         (f"share {source} --group office", 3, "Your groups are: "),
@@ -123,6 +125,7 @@ def test_mistyped_and_misplaced_names_get_the_right_advice(ana: Person, tmp_path
         ("sync add films crew", 4, "Name the group first."),
         ("sync add crew/holiday.mkv films", 3, "Did you mean crew/Holiday.mkv?"),
         ("sync add crew/Holliday.mkv films", 0, "Did you mean crew/Holiday.mkv?"),
+        (f"sync add crew/Holidays {photos}", 0, "Did you mean crew/Holiday.mkv?"),
         ("group join crwe", 3, "Did you mean crew?"),
         ("group accept crew ben", 2, 'Did you mean "member accept"?'),
         ("join crew", 2, "group join"),
@@ -136,3 +139,20 @@ def test_a_hint_after_success_repeats_the_home_option(ana: Person, person: Calla
     assert f"add to each command: --home {ana.home}" in output_of(
         person("dan"), "replica", "list", "--home", str(ana.home)
     )
+
+
+@pytest.mark.slow
+def test_a_new_member_is_led_to_the_folder_that_the_group_edits(
+    ana: Person, person: Callable[[str], Person], tmp_path: Path
+) -> None:
+    output_of(ana, "group", "create", "crew")
+    output_of(ana, "sync", "add", "crew/site", str(write(tmp_path / "site", index="1")))
+    (link,) = re.findall(r"trimaran-join:\S+", output_of(ana, "invite", "create", "crew"))
+    joined = output_of(person("ben"), "join", link, "--name", "ben")
+    assert "To work in a folder together: trimaran sync add crew/site" in joined
+
+    # A share that was deleted on purpose is no problem that `status` should keep naming.
+    output_of(ana, "sync", "remove", "crew/site")
+    output_of(ana, "rm", "crew/site", "--yes")
+    wait_until(lambda: "was deleted" in output_of(ana, "transfer", "list"), 60, "the deletion")
+    assert "was deleted" not in output_of(ana, "status")
