@@ -19,6 +19,7 @@ from pathlib import Path
 import pytest
 from rig import CLEAN, PASSWORD, Cluster, Person, wait_for
 
+from testkit.files import write
 from testkit.forked_cli import fork_on_terminal
 from testkit.network.ports import free_base_port
 from testkit.processes import wait_until_blocked
@@ -428,3 +429,26 @@ def test_tracker_local_shows_the_process_ids_on_a_narrow_terminal(
     table = terminal(home, "tracker", "local", *options, columns=80).expect("Ready")
     assert re.search(r"^n1 .* \d+\s*$", table, re.MULTILINE)
     assert "…" not in table
+
+
+@pytest.mark.slow
+def test_the_menu_creates_a_folder_that_the_group_edits(
+    cluster: Cluster, terminal: Callable[..., Terminal], tmp_path: Path
+) -> None:
+    ana = Person(cluster.options, tmp_path / "ana", "syncing-ana")
+    ana.ok("register", ana.name)
+    ana.ok("group", "create", "syncing")
+    menu: Terminal = terminal(ana.environment)
+    for name, prompt in (("Campaign", "This creates"), ("Campain", "Did you mean syncing/Campaign?")):
+        menu.choose("Sync a folder")
+        for question, reply in (
+            ("whole group", "n"),
+            ("1  A new shared folder", "1"),
+            ("Which folder", str(write(tmp_path / name, brief="text"))),
+            ("Its name in the group", ""),
+            (prompt, "y" if name == "Campaign" else "n"),
+        ):
+            menu.expect(question)
+            menu.type(reply)
+    menu.expect("What would you like to do")
+    assert [(share["name"], share["editors"]) for share in ana.ok("ls", "syncing")] == [("Campaign", "all")]

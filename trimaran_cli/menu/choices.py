@@ -36,10 +36,13 @@ def _shared_name(ask: Questions) -> str:
 
 
 def _sync(ask: Questions) -> list[str]:
-    target = ask.choose_own_group()
-    if not ask.confirm("Download the whole group (no: sync one share)"):
-        target += f"/{ask.choose_share(target)}"
-    return ["sync", "add", target, ask.text("Which folder on this device")]
+    group = ask.choose_own_group()
+    if ask.confirm("Download the whole group (no: work in one shared folder)"):
+        return ["sync", "add", group, ask.text("Which folder on this device")]
+    name = ask.choose_share_or_new(group)
+    folder = ask.text("Which folder on this device")
+    name = name or ask.text("Its name in the group", expand_path(folder).name)
+    return ["sync", "add", f"{group}/{name}", folder]
 
 
 def _limits(ask: Questions) -> list[str]:
