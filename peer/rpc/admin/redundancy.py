@@ -58,17 +58,17 @@ async def tracker_redundancy_problem(host: Host, nodes: list[t.NodeView]) -> _Fa
     cluster = await asyncio.to_thread(load_cluster, host.options.home_folder)
     is_on_devices = has_own or (cluster is not None and cluster.is_in_a_home)
     if offline := next((node for node in voters if not node.reachable), None):
-        reason = f"tracker {offline.id} at {_host_of(offline)} is offline, and sync continues without it"
+        reason = f"tracker {offline.id} at {_host_of(offline)} is offline already"
         if is_on_devices:
             lost = command_line("device lost", "USER/DEVICE")
             return _Fault(
                 reason,
-                f"This ends when it is back. Only if it is permanently lost, run{where}: {lost}",
+                f"Sync continues without it, and this ends when it is back. Only if it is permanently lost, run{where}: {lost}",
                 is_degraded=True,
             )
         return _Fault(
             reason,
-            f"Start it. If it is permanently lost, run `{command_line('cluster remove', offline.id)}`{where} and invite a new one: {invite}",
+            f"Sync continues without it. Start it. If it is permanently lost, run `{command_line('cluster remove', offline.id)}`{where} and invite a new one: {invite}",
             is_degraded=True,
         )
     if stalled := next((node for node in voters if node.disk == "stalled"), None):
@@ -205,7 +205,13 @@ def _copy_problem(group: str, share: ShareAtRisk) -> _Fault:
         return _Fault(f"all copies of {name} are on the same machine", sync_it)
     if share.holders:
         what = f"all of {name}" if share.has_parts else name
-        return _Fault(f"only {device_label(share.holders[0])} has {what}", sync_it)
+        holder = device_label(share.holders[0])
+        if share.holders[0].offline_since:
+            return _Fault(
+                f"only {holder} has {what}, and it is offline",
+                f"Start {holder}. Other devices can copy the files only while it is online.",
+            )
+        return _Fault(f"only {holder} has {what}", sync_it)
     if share.copies.uncounted:
         return _Fault(f"only one device of a reader or an access key has {name}", sync_it)
     if share.has_parts:

@@ -15,7 +15,7 @@ from testkit.peers.replicas import DAY_MS, Crew
 from testkit.trackers.in_memory import reachable, unreachable
 from testkit.waiting import eventually, until
 from trimaran import Client
-from trimaran.errors import Exit
+from trimaran.errors import Exit, NotFoundError
 from trimaran.reports import Progress, RedundancyStatus, State
 from trimaran_cli.commands.files.ls import format_copies
 
@@ -305,6 +305,15 @@ async def test_a_folder_that_no_device_has_in_full_is_not_shown_with_zero_copies
     )
 
 
+async def test_the_advice_names_the_only_complete_copy_while_it_is_offline(crew: Crew) -> None:
+    ben = await crew.start("ben")
+    await ben.share(write(crew.directory / "site", notes="one", raw="large"))
+    await crew["ana"].sync.add("boats/site", crew.directory / "anas", exclude=["raw"])
+    await says(crew, "only ben/ben has all of site", "Select all of its files")
+    await ben.stop()
+    await says(crew, "only ben/ben has all of site, and it is offline", "Start ben/ben")
+
+
 async def test_a_device_withdraws_its_tracker_offer_from_all_groups(crew: Crew) -> None:
     await crew.start("ben")
 
@@ -313,6 +322,9 @@ async def test_a_device_withdraws_its_tracker_offer_from_all_groups(crew: Crew) 
         for group in ("boats", "club"):
             client.devices.offer_tracker(group)
             assert [offer.user for offer in client.replicas.redundancy(group).tracker_offers] == ["ben"]
+        with pytest.raises(NotFoundError) as mistyped:
+            client.devices.reject_tracker("boats", "Ben/ben")
+        assert mistyped.value.hint.startswith("Did you mean ben/ben?")
         client.devices.reject_tracker("boats", "ben/ben")
         assert not any(client.replicas.redundancy(group).tracker_offers for group in ("boats", "club"))
 
