@@ -5,9 +5,9 @@ import { useEffect, useRef, useState } from "/preact.js";
 import { callAction } from "/api.js";
 
 // No event reports that a device went offline, so queries are polled. The interval is PAUSE_FACTOR times
-// the duration of the last request, within these limits.
+// the duration of the last request, but between one and PAUSES_MAX times the query's own pause.
 const PAUSE_MS = 10_000;
-const PAUSE_MS_MAX = 60_000;
+const PAUSES_MAX = 6;
 const PAUSE_FACTOR = 50;
 const refreshEvents = new EventTarget();
 
@@ -53,7 +53,7 @@ export function useQuery(action, args, changes, pauseMs = PAUSE_MS) {
       setState(result);
       const backoffMs = result.error
         ? 0
-        : Math.min(PAUSE_MS_MAX, PAUSE_FACTOR * (performance.now() - startedAt));
+        : Math.min(PAUSES_MAX * pauseMs, PAUSE_FACTOR * (performance.now() - startedAt));
       if (isDue || pauseMs) {
         timer = setTimeout(fetchResult, isDue ? 0 : Math.max(pauseMs, backoffMs));
       }

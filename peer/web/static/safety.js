@@ -58,16 +58,16 @@ async function answerOffer(group, offer) {
 export function Safety({ group, files }) {
   const { name, changes } = group;
   const isShown = canWrite(group) && files.length + group.approvals.length > 0;
+  const [isOpen, setOpen] = useState(false);
   const atRisk = files.filter((file) => file.copies?.at_risk).length;
   const { data: report, error } = useQuery(
     isShown && "replicas.redundancy",
     { group: name },
-    [changes, atRisk],
+    [changes, atRisk, isOpen],
     POLL_MS,
   );
   const device = useQuery(isShown && "ui.device", {}, [changes, report?.tracker_offers], 0).data;
   const [run, outcome] = useActionWithOutcome();
-  const [isOpen, setOpen] = useState(false);
   if (!isShown) {
     return null;
   }
