@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Final, Literal
 
 from peer.home.records import GetRequest, WorkingCopy
+from peer.paths import with_ancestors
 from peer.rpc.host import Host
 from peer.storage.index import FileStatus, Index
 from peer.storage.unsafe_paths import first_unsafe_path
@@ -57,15 +58,22 @@ async def local_states(host: Host, entries: Sequence[Entry]) -> list[Mark]:
         if _is_current_share(live) and live.local.disk.presence is not Presence.DELETED
     ]
 
-    def best(entry: Entry) -> Mark:
-        of_copies = {_mark(engine.store.index, copy, entry) for copy in copies}
-        return next((mark for mark in _BEST_FIRST if mark in of_copies), "")
+    def find() -> list[Mark]:
+        unfinished = [(copy, set(with_ancestors(copy.outstanding or ()))) for copy in copies]
+        marks: list[Mark] = []
+        for entry in entries:
+            of_copies = {_mark(engine.store.index, copy, paths, entry) for copy, paths in unfinished}
+            marks.append(next((mark for mark in _BEST_FIRST if mark in of_copies), ""))
+        return marks
 
-    return await asyncio.to_thread(lambda: [best(entry) for entry in entries])
+    return await asyncio.to_thread(find)
 
 
-def _mark(index: Index, copy: WorkingCopy, entry: Entry) -> Mark:
-    """Return the state of an entry in one working copy. Blocks on the database."""
+def _mark(index: Index, copy: WorkingCopy, unfinished: set[str], entry: Entry) -> Mark:
+    """Return the state of an entry in one working copy. Blocks on the database.
+
+    `unfinished` has the copy's outstanding paths and the directories above them.
+    """
     path = f"{copy.top}/{entry.path}"
     if (held := index.content_at(copy, path)) is None:
         return ""
@@ -73,7 +81,8 @@ def _mark(index: Index, copy: WorkingCopy, entry: Entry) -> Mark:
     if entry.kind == "folder":
         if copy.base and copy.base.manifest_id != entry.manifest_id and copy.is_whole:
             return "old"
-        is_current = copy.base and copy.base.manifest_id == entry.manifest_id and copy.is_complete
+        has_arrived = copy.outstanding is not None and path not in unfinished
+        is_current = copy.base and copy.base.manifest_id == entry.manifest_id and has_arrived
         return "here" if is_current and index.file_bytes_below(copy, path) >= entry.size_bytes else "part"
     if status is not FileStatus.UNCHANGED:
         return "changed" if status is FileStatus.CHANGED else ""
