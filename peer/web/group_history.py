@@ -139,7 +139,8 @@ def _only_on_this_device(trashed: list[TrashRow], deleted: set[str]) -> list[Row
         )
         is_listed = bool(covering_path(row.full_path, deleted))
         if stored.reason is not TrashReason.CHANGED:
-            if not (exists or is_listed):
+            # A conflict copy that is not listed as deleted was kept, under another name.
+            if not (exists or is_listed or conflict_original_path(stored.path)):
                 rows[entry.path] = row  # Its last state replaces the earlier ones.
         elif not (is_listed and conflict_original_path(stored.path)):
             rows[entry.id] = row  # The group may never have had this content.

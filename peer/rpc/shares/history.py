@@ -312,9 +312,16 @@ def _history_entry(version: t.FileView, own: Sequence[r.Difference]) -> r.Histor
 
 def _summary(author: str, changes: Sequence[r.Difference]) -> str:
     """Return a sentence such as "ben edited a.md, b.md and 3 more; deleted c.md"."""
+    resolved = {
+        change.path: conflict_original_path(change.path) for change in changes if change.change == "removed"
+    }
+    originals = set(resolved.values())
     paths = defaultdict(list)
     for change in changes:
-        paths[_VERBS[change.change]].append(
-            f"{change.old_path} to {change.path}" if change.old_path else change.path
-        )
+        if original := resolved.get(change.path):
+            paths["resolved the conflict in"].append(original)
+        elif change.change != "changed" or change.path not in originals:
+            paths[_VERBS[change.change]].append(
+                f"{change.old_path} to {change.path}" if change.old_path else change.path
+            )
     return f"{author} " + "; ".join(f"{verb} {format_names(names, 2)}" for verb, names in paths.items())
