@@ -127,8 +127,9 @@ export async function uploadInto(group, folder, items) {
     }
   });
   if (isDone) {
+    const files = items.filter(({ file }) => file);
     showToast(
-      `${pluralize(items.length, "file")} uploaded to ${folder.at(-1)}. Any replaced files are in the trash.`,
+      `${pluralize(files.length, "file")} uploaded to ${folder.at(-1)}. Any replaced files are in the trash.`,
     );
   }
 }
