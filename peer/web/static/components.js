@@ -221,7 +221,7 @@ export function showDialog(draw) {
   );
 }
 
-function Prompt({ title, text, yes = "OK", no = "Cancel", danger, field, other, work, answer }) {
+function Prompt({ title, text, note, yes = "OK", no = "Cancel", danger, field, other, work, answer }) {
   const [busy, error, run] = useAction();
   const input = useRef();
   useLayoutEffect(() => input.current?.select(), [error]);
@@ -233,7 +233,7 @@ function Prompt({ title, text, yes = "OK", no = "Cancel", danger, field, other, 
     }
   };
   return html`<${Dialog} title=${title} onClose=${() => answer(false)}><form onSubmit=${submit}>
-    ${text && html`<p>${text}</p>`}
+    ${text && html`<p>${text}</p>`}${note}
     ${field && html`<label>${field.label}<input ref=${input} required autofocus autocomplete="off" defaultValue=${field.value}/></label>`}
     ${error && html`<${ErrorNote} error=${error}/>`}
     <div class="buttons"><button type="button" autofocus=${danger && !field} onClick=${() => answer(false)}>${no}</button>
@@ -244,7 +244,7 @@ function Prompt({ title, text, yes = "OK", no = "Cancel", danger, field, other, 
 /**
  * Show a confirmation dialog, and resolve to true or false.
  *
- * `title` and `text` describe the question, `yes` and `no` label the buttons, and `danger` marks a
+ * `title`, `text` and the element `note` describe the question, `yes` and `no` label the buttons, and `danger` marks a
  * destructive action. With `field` ({label, value}), the dialog asks for a text and resolves to that text or
  * false. `other` labels a third button, which resolves to "other". If `work(answer)` is given and fails, the
  * dialog stays open and shows the error.

@@ -12,6 +12,7 @@ import {
   showToast,
   useAction,
 } from "/components.js";
+import { formatList } from "/format.js";
 import { useQuery } from "/queries.js";
 import { shareRef } from "/routes.js";
 
@@ -20,9 +21,23 @@ const parentsOf = (entry) => entry.path.split("/").slice(0, -1);
 const move = ({ group, name, path }, parts) =>
   callAction("ui.move", { group, name, path, new_path: parts.join("/") });
 
+/** Name the files at or below an entry whose public links from this device end if the entry leaves its path. */
+function EndingLinks({ entry: { group, name, path } }) {
+  const { data: links = [] } = useQuery("links.list", {});
+  const linked = links
+    .filter((link) => link.group === group && link.name === name && `${link.path}/`.startsWith(`${path}/`))
+    .map(nameOf);
+  const names = [...new Set(linked)];
+  return (
+    names.length > 0 &&
+    html`<p class="note waiting" role="alert"><span>This ends the public link to <${SafeName}>${formatList(names)}<//>.</span></p>`
+  );
+}
+
 export const renameEntry = (entry) =>
   showPrompt({
     title: `Rename ${nameOf(entry)}`,
+    note: html`<${EndingLinks} entry=${entry}/>`,
     yes: "Rename",
     field: { label: "New name", value: nameOf(entry) },
     work: (typed) => typed === nameOf(entry) || move(entry, [...parentsOf(entry), typed.normalize()]),
@@ -33,6 +48,7 @@ export function deleteEntry(entry) {
   return showPrompt({
     title: `Delete ${nameOf(entry)}?`,
     text: "It is deleted for everyone. You can restore it under Trash.",
+    note: html`<${EndingLinks} entry=${entry}/>`,
     yes: "Delete",
     danger: true,
     // A folder is deleted in the group, so that its ignored and unpublished files stay on this device.
@@ -61,6 +77,7 @@ function MoveDialog({ entry, onClose }) {
         onClick=${() => setTarget(target.slice(0, -1))}><${Icon} name="up"/></button>
       <strong class="grow" role="status"><${SafeName}>${[entry.name, ...target].join(" › ")}<//></strong></div>
     <${Subfolders} key=${target.join("/")} entry=${entry} parent=${target} onOpen=${setTarget}/>
+    <${EndingLinks} entry=${entry}/>
     ${error && html`<${ErrorNote} error=${error}/>`}
     <div class="buttons"><button onClick=${() => onClose()}>Cancel</button>
       <button class="main" disabled=${busy || target.join("/") === parentsOf(entry).join("/")} onClick=${submit}>Move here</button></div><//>`;

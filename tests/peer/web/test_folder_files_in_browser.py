@@ -53,6 +53,10 @@ async def test_move_link_delete_and_restore(devices: Devices, browser: Browser, 
     url = await page.get_by_label("Link", exact=True).input_value()
     assert await (await page.request.get(url)).text() == "notes"
     await click(page, "Done")
+    for item in ("Move…", "Rename", "Delete"):
+        dialog = await choose(page, "notes.txt", item)
+        await dialog.get_by_text("This ends the public link to notes.txt.").wait_for()
+        await click(dialog, "Cancel")
 
     await click(page, "New folder")
     await page.get_by_role("dialog").wait_for()
@@ -64,7 +68,8 @@ async def test_move_link_delete_and_restore(devices: Devices, browser: Browser, 
         await assert_accessible(page)
         await click(dialog, "Final", "Move here")
         await arrives(bens / "Final" / moved, files[moved])
-        await page.get_by_role("row", name=name).wait_for(state="detached")
+        # The target's row also names the entry until the move is published.
+        await page.get_by_role("button", name=f"Actions for {name}", exact=True).wait_for(state="detached")
     await click(await choose(page, "Drafts", "Delete"), "Delete")
     await until(lambda: "Drafts" not in names(bens))
     (bens / "notes.txt").unlink()
