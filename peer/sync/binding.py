@@ -1,4 +1,4 @@
-"""The steps that change which share a working copy belongs to, without transferring files."""
+"""The steps that change which share or version a working copy belongs to, without transferring files."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ from peer.sharing.offers import Offers
 from peer.storage.index import ContentScope, RowChanges
 from peer.storage.store import Store
 from peer.sync.planning.situation import (
+    Advance,
     MergeVersions,
     Publish,
     Rebind,
@@ -22,6 +23,7 @@ from peer.sync.planning.situation import (
     Situation,
     Update,
 )
+from peer.sync.planning.statuses import stale_status
 from peer.sync.publish.divergent import DivergentVersions, reject_withdrawn_files
 from peer.sync.scan.scanner import Scanner
 from peer.sync.state import folder_settings, transitions
@@ -100,6 +102,16 @@ class Binder:
             rows = await asyncio.to_thread(index.rows, copy)
             live.has_tried_adoption = True
             await self._commit(live, dict.fromkeys(rows), transitions.unbind)
+
+    async def advance(self, live: LiveCopy, situation: Situation, step: Advance) -> None:
+        """Make the head the base. Raises `ConflictError` if their files differ."""
+        base, head = live.copy.base, situation.head
+        assert base is not None and head is not None
+        old, new = await self._downloads.manifest_of(base), await self._downloads.manifest_of(head)
+        if await asyncio.to_thread(lambda: old.entries_not_in(new) or new.entries_not_in(old)):
+            status = stale_status(live.copy, head)
+            raise ConflictError(status.message, code=status.code)
+        await self._commit(live, {}, partial(transitions.take_equal_version, version=head))
 
     async def _commit(self, live: LiveCopy, rows: RowChanges, transition: Transition[[]]) -> None:
         """Save a transition together with row changes, and bring the scan and the offers up to date."""

@@ -149,6 +149,7 @@ class SyncEngine:
             s.Confirm: sender.confirm,
             s.Record: binder.record,
             s.Adopt: rewinder.adopt,
+            s.Advance: binder.advance,
             s.Rewind: rewinder.rewind,
             s.Recreate: binder.recreate,
             s.Rebind: binder.rebind,

@@ -17,6 +17,7 @@ from peer.paths import covering_path
 from peer.storage.plan import Policy
 from peer.sync.planning.situation import (
     Adopt,
+    Advance,
     Presence,
     Publish,
     Rewind,
@@ -37,7 +38,9 @@ from peer.sync.planning.statuses import (
     missing_version_status,
 )
 from peer.sync.planning.versions import (
+    Fate,
     due_merge,
+    fate_of,
     has_version,
     is_rollback,
     missing_versions,
@@ -86,6 +89,10 @@ def _plan_send_only(situation: Situation, folder: FolderConfig, head: t.FileView
             if base.includes(head) and (merge := due_merge(situation, head, base)):
                 yield merge
             yield ahead_status(situation, base)
+        # A two-way folder completes a busy version whose author is away. That must not stop the author.
+        is_safe = fate_of(situation, base) in (Fate.LISTED, Fate.PRUNED)
+        if base.is_busy and is_safe and head.includes(base) and position_of(head) in situation.held:
+            yield Advance(head.version_id)
     if has_version(copy, head) and _awaits_manifest(situation, head):
         yield SYNCING
     if copy.is_whole:

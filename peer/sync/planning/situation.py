@@ -105,6 +105,12 @@ class Adopt(Step):
     version_id: int
 
 
+class Advance(Step):
+    """Make a version the base without an update, provided that it has the same files."""
+
+    version_id: int
+
+
 class Rewind(Step):
     """Make the rows of stale paths describe the disk, so that the next update undoes their differences."""
 

@@ -41,8 +41,7 @@ def idle_status(situation: Situation) -> Status:
     if head is None:
         return REMOVED
     if not has_version(copy, target_version(situation) or head) or not copy.is_complete:
-        message = f"the group has version {head.version}, by {head.shared_by}; to download it: {copy.update_command}"
-        return Status(SyncState.BLOCKED, "stale-copy", message)
+        return stale_status(copy, head)
     missed = {
         path: issue for path, issue in copy.issues.items() if not (folder and folder.skips_on_purpose(issue))
     }
@@ -67,6 +66,14 @@ def idle_status(situation: Situation) -> Status:
     if folder.command and copy.hook_mark != hook_mark(copy, folder.command):
         return SYNCING
     return UP_TO_DATE if has_version(copy, head) else SYNCING  # Its merge may be backing off.
+
+
+def stale_status(copy: WorkingCopy, head: t.FileView) -> Status:
+    """Return the status of a working copy that lacks the head, and does not download it by itself."""
+    message = (
+        f"the group has version {head.version}, by {head.shared_by}; to download it: {copy.update_command}"
+    )
+    return Status(SyncState.BLOCKED, "stale-copy", message)
 
 
 def why_skipped(situation: Situation, folder: FolderConfig, head: t.FileView) -> Status | None:

@@ -15,6 +15,7 @@ The merge base has four states, which `base` and `outstanding` encode:
     finish_update               lagging, unchecked   complete, unless a path has failed or was left out
     finish_switch               unchecked            complete, at the checked version
     finish_publish              any                  complete if all files were published, or else as incomplete as before
+    take_equal_version          any with a base      the same, at another version with the same files
     add_outstanding             complete, lagging    lagging
     recheck                     any with a base      unchecked
     note_restore                any with a base      unchecked, and waits for finish_adoption
@@ -297,6 +298,11 @@ def advance_base(
 ) -> WorkingCopy:
     """Take a version as the base while its files arrive. This never makes the working copy complete."""
     return replace(copy, base=version, outstanding=outstanding or None, issues=issues)
+
+
+def take_equal_version(copy: WorkingCopy, version: t.FileView) -> WorkingCopy:
+    """Replace the base with a version that has the same files, so that all rows stay valid."""
+    return replace(copy, base=version)
 
 
 def finish_update(

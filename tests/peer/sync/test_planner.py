@@ -75,6 +75,7 @@ FACTS: dict[str, dict[str, Any]] = {
     "folder deleted": {"disk.presence": Presence.DELETED},
     "new head": {"history": [FIRST, BASE, NEWER]},
     "busy head": {"history": [FIRST, BASE, version(3, is_busy=True)]},
+    "busy base": {"copy.base": version(2, is_busy=True)},
     "file head": {"history": [FIRST, BASE, version(3, kind="file")]},
     "divergent head": {"history": [FIRST, BASE, SKIPS_BASE]},
     "base withdrawn": {
@@ -128,6 +129,8 @@ new head, pinned                            | pinned            | stale-copy    
 new head, size limit                        | too-large         | -                 | too-large         | too-large
 new head, download paused, staging          | paused            | -                 | paused            | paused
 busy head                                   | Update            | stale-copy        | Update            | busy-paths
+busy base, new head                         | Update            | Advance           | Update            | Update
+busy base, base withdrawn                   | -                 | stale-copy        | -                 | -
 file head                                   | not-a-folder      | stale-copy        | Update            | Update
 wider selection                             | Update            | -                 | Update            | Update
 outstanding, edit                           | Publish           | stale-copy        | Update            | Update
