@@ -259,7 +259,12 @@ class Observer:
             return False
         later = [version for version in self._tracker.history if version.version_id >= base.version_id]
         successors = [version for version in later if version.includes(base)] or later
-        return not any(other.has_manifest(version) for other in online for version in successors)
+        # The device's own manifest proves nothing, because any editor can list a withdrawn one again.
+        return not any(
+            other.has_manifest(version) and not (other is device and version.manifest_id == base.manifest_id)
+            for other in online
+            for version in successors
+        )
 
     async def expect_convergence(self) -> None:
         """Wait until all devices have the head and say so, and then check the result."""

@@ -175,8 +175,16 @@ class Oracle:
         """Whether a version may list content that users have withdrawn, or have overwritten without a snapshot."""
         if is_relocated and edit in self._in_withdrawn_versions:
             return True
-        may_return = bool(self.withdrawn) or edit in self._unconfirmed
+        may_return = bool(self.withdrawn) or edit in self._unconfirmed or self._was_moved_unseen(edit)
         return may_return and edit in self._without_snapshot and edit not in self._live
+
+    def _was_moved_unseen(self, edit: int) -> bool:
+        """Whether an edit has followed the rename of a user who never had it, which beats its author's deletion."""
+        return any(
+            is_within(write.path, source) and write not in self._seen[user]
+            for write in self._writes_of(edit)
+            for user, source, _ in self._renames
+        )
 
     # --- Properties ---
 
