@@ -64,7 +64,7 @@ CATCH_UP_SECONDS: Final = 0.2  # The interval between calls of `catch_up` when t
 _IMMEDIATE_DELIVERIES_MAX: Final = 2_000
 # Events per watcher in one call of `catch_up`. This many file events take about 50 kB, which a revocation may
 # have to wait for.
-_BATCH_EVENTS_MAX: Final = 66
+_BATCH_EVENTS_MAX: Final = 64
 # One unit of work is checking one event for one watcher, which takes a few microseconds.
 _STEP_WORK_MAX: Final = 20_000  # The work for all watchers together between two yields to the event loop.
 _WRITE_WORK: Final = 10  # The fixed cost of one write.
