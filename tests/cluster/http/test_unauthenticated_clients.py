@@ -109,7 +109,8 @@ async def test_a_write_flood_by_one_user_is_rejected_without_affecting_others(
             for number in range(60)
         ]
         assert [reply.status for reply in replies[:40]] == [200] * 40
-        assert replies[-1].status == 429
+        # The limit refills meanwhile, so any single later request may succeed.
+        assert {reply.status for reply in replies[40:]} - {200} == {429}
         assert (await trackers.call("POST", "/v1/groups", body={"name": "bobs"}, login=bob)).status == 200
 
 
