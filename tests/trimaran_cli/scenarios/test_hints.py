@@ -145,14 +145,14 @@ def test_a_hint_after_success_repeats_the_home_option(ana: Person, person: Calla
 def test_a_new_member_is_led_to_the_folder_that_the_group_edits(
     ana: Person, person: Callable[[str], Person], tmp_path: Path
 ) -> None:
-    output_of(ana, "group", "create", "crew")
-    output_of(ana, "sync", "add", "crew/site", str(write(tmp_path / "site", index="1")))
-    (link,) = re.findall(r"trimaran-join:\S+", output_of(ana, "invite", "create", "crew"))
-    joined = output_of(person("ben"), "join", link, "--name", "ben")
-    assert "To work in a folder together: trimaran sync add crew/site" in joined
+    output_of(ana, "group", "create", "studio")
+    output_of(ana, "sync", "add", "studio/site", str(write(tmp_path / "site", index="1")))
+    (link,) = re.findall(r"trimaran-join:\S+", output_of(ana, "invite", "create", "studio"))
+    joined = output_of(person("eve"), "join", link, "--name", "eve")
+    assert "To work in a folder together: trimaran sync add studio/site" in joined
 
     # A share that was deleted on purpose is no problem that `status` should keep naming.
-    output_of(ana, "sync", "remove", "crew/site")
-    output_of(ana, "rm", "crew/site", "--yes")
+    output_of(ana, "sync", "remove", "studio/site")
+    output_of(ana, "rm", "studio/site", "--yes")
     wait_until(lambda: "was deleted" in output_of(ana, "transfer", "list"), 60, "the deletion")
     assert "was deleted" not in output_of(ana, "status")
