@@ -57,6 +57,8 @@ class Raft:
         if self.state.stopped:
             return
         if self.state.is_leader:
+            # This node may step down at any time, and must then still know when it last had a quorum.
+            self.follower.quorum_contact_at = self.replication.quorum_contact_at()
             self.replication.tick(now)
         else:
             self.elections.tick(now)

@@ -479,3 +479,12 @@ def test_leader_resends_entries_that_a_follower_has_lost() -> None:
         for _, index, _ in message.entries
     ]
     assert sent[:3] == [last - 2, last - 1, last], term
+
+
+def test_a_leader_that_steps_down_remembers_when_it_last_had_a_quorum() -> None:
+    node = LoneNode()
+    node.lead()
+    node.acknowledge("n2", node.core.state.last_index)
+    node.advance(1.5)
+    assert not node.core.state.is_leader
+    assert node.core.raft.quorum_age_seconds() == pytest.approx(1.5, abs=0.1)
