@@ -100,6 +100,10 @@ class Episodes:
     async def _send_only(self, device: Device, colleague: Device) -> None:
         if device.excludes or not all(map(device.syncs, self._observer.read(device))):
             return  # `sync add` would reject the folder.
+        if not all(all(map(other.syncs, self._observer.read(other))) for other in self._writers):
+            # If a file replaced the directory of a private file, its device would publish a conflict copy of the
+            # directory, and a send-only folder stops at any version of another device.
+            return
         # `sync add` deliberately downloads a folder anew if none of its files is left. No user touches this one.
         await self._set_rules(colleague, "", device)
         await self._converge()
