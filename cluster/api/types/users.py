@@ -9,6 +9,8 @@ class Register(Operation[Done]):
     """Create an account.
 
     Without `password`, the caller must present a login certificate, and is logged in as the account's first device.
+    Like every new user name, `user` must conform to RFC 8265, and must not mix scripts within a word (UTS 39).
+    Otherwise the reason is `user_name_deceptive`. It is `user_name_confusable` if the name looks like an existing one.
     """
 
     user: UserName

@@ -73,6 +73,8 @@ def filter_failure(
             # A schema cannot require a normal form or count bytes. The document states both rules in prose.
             or "Unicode normal form C" in problem["detail"]
             or re.search(r"file name has \d+ bytes", problem["detail"])
+            # A schema cannot express RFC 8265 or UTS 39. The document names both for new user names.
+            or problem["reason"] == "user_name_deceptive"
             # JSON Schema counts 1.0 as an integer. The tracker does not, and the document says so.
             or re.search(r"Expected 'int( \| null)?', got 'float'", problem["detail"])
             # These limits depend on other fields: a size on the pieces, a lifetime on the grant, and a quota on its name.
