@@ -62,6 +62,7 @@ def version(number: int, **changes: Any) -> t.FileView:
 
 
 FIRST, BASE, NEWER = version(1), version(2), version(3)
+BUSY_BASE = version(2, is_busy=True)
 SKIPS_BASE = version(3, lineage=Lineage(((1, 1), (3, 3))))
 
 # Each fact sets fields of the situation or of its parts. "history" has the listed versions.
@@ -75,7 +76,7 @@ FACTS: dict[str, dict[str, Any]] = {
     "folder deleted": {"disk.presence": Presence.DELETED},
     "new head": {"history": [FIRST, BASE, NEWER]},
     "busy head": {"history": [FIRST, BASE, version(3, is_busy=True)]},
-    "busy base": {"copy.base": version(2, is_busy=True)},
+    "busy base": {"copy.base": BUSY_BASE, "history": [FIRST, BUSY_BASE, NEWER]},
     "file head": {"history": [FIRST, BASE, version(3, kind="file")]},
     "divergent head": {"history": [FIRST, BASE, SKIPS_BASE]},
     "base withdrawn": {
@@ -129,7 +130,7 @@ new head, pinned                            | pinned            | stale-copy    
 new head, size limit                        | too-large         | -                 | too-large         | too-large
 new head, download paused, staging          | paused            | -                 | paused            | paused
 busy head                                   | Update            | stale-copy        | Update            | busy-paths
-busy base, new head                         | Update            | Advance           | Update            | Update
+busy base                                   | Update            | Advance           | Update            | Update
 busy base, base withdrawn                   | -                 | stale-copy        | -                 | -
 file head                                   | not-a-folder      | stale-copy        | Update            | Update
 wider selection                             | Update            | -                 | Update            | Update
