@@ -63,7 +63,7 @@ async def tracker_redundancy_problem(host: Host, nodes: list[t.NodeView]) -> _Fa
             lost = command_line("device lost", "USER/DEVICE")
             return _Fault(
                 reason,
-                f"Sync continues without it, and this ends when it is back. Only if it is permanently lost, run{where}: {lost}",
+                f"Sync continues without it. Redundancy returns when it is back. Only if it is permanently lost, run{where}: {lost}",
                 is_degraded=True,
             )
         return _Fault(
