@@ -301,3 +301,18 @@ async def test_a_file_from_a_mount_point_is_restored_in_the_home_directory(
     monkeypatch.setattr(os, "access", lambda path, *more: path != site.parent and access(path, *more))
     _, response = await web_ui.ask("POST", "/api/do/ui.restore", json={"id": entry.id, "beside": True})
     assert Path(response["result"]["stored_at"]).parents[1] == home_folder
+
+
+def test_an_unreadable_default_home_blocks_no_download(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # A service may run with another user's $HOME, or with systemd's ProtectHome.
+    monkeypatch.setenv("TRIMARAN_HOME", str(tmp_path / "locked/home"))
+    (tmp_path / "locked").mkdir(mode=0)
+    user_id = os.geteuid()
+    os.seteuid(user_id or 65534)  # Permissions would not stop root.
+    try:
+        reject_homes(Path("/nonexistent/home"), Path("/nonexistent/downloads"))
+    finally:
+        os.seteuid(user_id)
+        (tmp_path / "locked").chmod(0o700)
