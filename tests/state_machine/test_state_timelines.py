@@ -110,6 +110,23 @@ def test_a_loss_from_before_a_restore_begins_no_era() -> None:
     assert not world.state.timelines.is_lost(lost.version_id, world.state.revision)
 
 
+@pytest.mark.parametrize("seconds_later", [1, 3, 60])
+def test_eras_increase_even_if_a_restore_loses_an_earlier_era(seconds_later: int) -> None:
+    world = World()
+    snapshot = copy_of(world.machine)
+    lost = lose_a_version(world)
+    publish(world)
+    publish(world)
+    noticed_ms = NOW_MS + 2 * DAY_MS
+    recover(world, lost.version_id, noticed_ms)
+    lost_era = publish(world).era
+
+    world.machine = snapshot
+    restored_ms = noticed_ms + seconds_later * 1000
+    begin_new_cluster(world.state, "n1", now_ms=restored_ms, tokens_end_ms=restored_ms + DAY_MS)
+    assert publish(world).era > lost_era
+
+
 def restart_and_publish_often(world: World, first_day: int) -> FileView:
     for day in range(first_day, first_day + limits.LINEAGE_TIMELINE_GAPS_MAX + limits.LINEAGE_RANGES_MAX):
         restart(world, NOW_MS + day * DAY_MS)

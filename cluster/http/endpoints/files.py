@@ -23,7 +23,7 @@ from state_machine.rules.content.files import file_view, find_file, find_version
 async def list_files(service: Service, request: Request, args: t.ListFiles) -> t.FilesResponse:
     """Return one page of the group's files, oldest first. A client can watch from the returned revision."""
     state, group, revision = service.state, args.group, service.machine.revision
-    era = state.groups[group].restored_floor
+    era = state.timelines.era_revision
     files, cursor = paginate(
         service,
         request,

@@ -126,7 +126,7 @@ async def list_assignments(
     return t.AssignmentsResponse(
         assignments=assignments,
         answered=answered,
-        era=state.groups[group].restored_floor,
+        era=state.timelines.era_revision,
         patience_seconds=copy_counter.claim_timeout_ms / 1000,
         silence_seconds=service.settings.silence_seconds,
     )
@@ -154,4 +154,4 @@ async def list_removed(service: Service, request: Request, args: t.ListRemoved) 
 
     rows = state.removed_files.rows(group).items()
     files, cursor = paginate(service, request, rows, key=lambda item: (int(item[0]), ""), view=view)
-    return t.RemovedFilesResponse(files=files, era=state.groups[group].restored_floor, next=cursor)
+    return t.RemovedFilesResponse(files=files, era=state.timelines.era_revision, next=cursor)

@@ -131,7 +131,7 @@ def _add_version(
     new = replace(
         new,
         number=history.last_version_number(state, group, name) + 1,
-        era=state.groups[group].restored_floor,
+        era=state.timelines.era_revision,
         timeline=state.timelines.current,
         linear_since=_linear_since(new.lineage, before),
     )
