@@ -171,18 +171,22 @@ class Oracle:
             self._writes[path, entry].append(write)
             seen.add(write)
 
-    def may_be_gone(self, edit: int, *, is_relocated: bool) -> bool:
+    def may_be_gone(self, edit: int, path: str, *, is_relocated: bool) -> bool:
         """Whether a version may list content that users have withdrawn, or have overwritten without a snapshot."""
-        if is_relocated and edit in self._in_withdrawn_versions:
+        if edit in self.withdrawn or (is_relocated and edit in self._in_withdrawn_versions):
             return True
-        may_return = bool(self.withdrawn) or edit in self._unconfirmed or self._was_moved_unseen(edit)
+        may_return = bool(self.withdrawn) or edit in self._unconfirmed or self._was_moved_unseen(edit, path)
         return may_return and edit in self._without_snapshot and edit not in self._live
 
-    def _was_moved_unseen(self, edit: int) -> bool:
-        """Whether an edit has followed the rename of a user who never had it, which beats its author's deletion."""
-        return any(
+    def _was_moved_unseen(self, edit: int, path: str) -> bool:
+        """Whether an edit is at `path` because it has followed the rename of a user who never had it.
+
+        Such a rename beats a deletion by the edit's author.
+        """
+        writes = self._writes_of(edit)
+        return all(write.path != path for write in writes) and any(
             is_within(write.path, source) and write not in self._seen[user]
-            for write in self._writes_of(edit)
+            for write in writes
             for user, source, _ in self._renames
         )
 
