@@ -69,10 +69,10 @@ class LocalFiles:
         await asyncio.to_thread(path.mkdir, exist_ok=True)
         return str(path)
 
-    async def create_subfolder(self, group: str, name: str, path: str) -> None:
+    async def create_subfolder(self, group: str, name: str, path: str, *, exist_ok: bool) -> None:
         live = await folder_edits.publishing_copy(self._host, group, name)
         await check_directory(Path(live.copy.path, path))
-        await folder_edits.create_directory(self._host, live, path)
+        await folder_edits.create_directory(self._host, live, path, exist_ok=exist_ok)
 
     async def _find_in_trash(self, trashed_id: str) -> TrashEntry:
         for row in await versions.list_trash(self._host, None):

@@ -75,13 +75,15 @@ async def save_into(
     return copy.folder / target
 
 
-async def create_directory(host: Host, live: LiveCopy, path: str) -> None:
+async def create_directory(host: Host, live: LiveCopy, path: str, *, exist_ok: bool) -> None:
     """Create a directory and its parents inside a working copy. Raises `TrimaranError` and `OSError`."""
     copy = live.copy
     await _check_new_path(host, copy, path)
 
     def create(_: Trash) -> None:
         _reject_unsafe_path(copy, path)
+        if not exist_ok and Path(copy.path, path).exists():
+            raise _exists_error(path)
         with Tree(Path(copy.path)) as tree:
             tree.at(f"{path}/.", folder_mode=0o777 & ~PROCESS_UMASK)
 
@@ -146,11 +148,7 @@ async def move_path(host: Host, live: LiveCopy, path: str, new_path: str) -> Non
             with keeping_private(live, source, target), Tree(copy.folder) as old, Tree(copy.folder) as new:
                 rename_new(old.at(source), new.at(target))
         except FileExistsError:
-            raise ConflictError(
-                f"{new_path} exists already. Nothing was changed.",
-                code="target-exists",
-                hint="Choose another name.",
-            ) from None
+            raise _exists_error(new_path) from None
 
     await change_files(host, live, move)
 
@@ -159,6 +157,11 @@ async def _check_new_path(host: Host, copy: WorkingCopy, path: str) -> None:
     for part in path.split("/"):
         require_valid_name(part, check_name)
     await asyncio.to_thread(reject_homes, host.home.folder, Path(copy.path, path))
+
+
+def _exists_error(path: str) -> ConflictError:
+    message = f"{path} exists already. Nothing was changed."
+    return ConflictError(message, code="target-exists", hint="Choose another name.")
 
 
 def _not_synced_error(path: str) -> NotFoundError:

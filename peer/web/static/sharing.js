@@ -118,7 +118,11 @@ export async function uploadInto(group, folder, items) {
     }
     const path = [...folder, ...name.split("/")];
     try {
-      await (file ? uploadFile(group, path.slice(0, -1), file, onProgress) : createFolder(group, path));
+      if (file) {
+        await uploadFile(group, path.slice(0, -1), file, onProgress);
+      } else {
+        await createFolder(group, path, { mayExist: true });
+      }
     } catch (error) {
       if (RULE_FILES.includes(path.at(-1))) {
         unprotected.push(name.replace(/[^/]*$/, ""));
@@ -161,9 +165,9 @@ async function collectItems(entry, name, items) {
 }
 
 /** Create a directory inside a share, or a new shared folder if the path has only one name. */
-async function createFolder(group, [name, ...inside]) {
+async function createFolder(group, [name, ...inside], { mayExist = false } = {}) {
   if (inside.length) {
-    await callAction("ui.create_subfolder", { group, name, path: inside.join("/") });
+    await callAction("ui.create_subfolder", { group, name, path: inside.join("/"), exist_ok: mayExist });
     return;
   }
   const path = await callAction("ui.create_folder", { group, name });

@@ -60,7 +60,10 @@ async def test_move_link_delete_and_restore(devices: Devices, browser: Browser, 
 
     await click(page, "New folder")
     await page.get_by_role("dialog").wait_for()
-    await page.keyboard.type("Final\n")
+    await page.keyboard.type("Logo\n")
+    await page.get_by_role("dialog").get_by_text("Logo exists already.").wait_for()
+    await page.get_by_label("Name of the new folder").fill("Final")
+    await page.keyboard.press("Enter")
     await page.get_by_role("row", name="Final").wait_for()
     for name, moved in (("brief.md", "brief.md"), ("Logo", "Logo/a.svg")):
         dialog = await choose(page, name, "Move…")
