@@ -452,3 +452,21 @@ def test_the_menu_creates_a_folder_that_the_group_edits(
             menu.type(reply)
     menu.expect("What would you like to do")
     assert [(share["name"], share["editors"]) for share in ana.ok("ls", "syncing")] == [("Campaign", "all")]
+
+
+@pytest.mark.slow
+def test_sync_add_offers_to_create_a_folder_that_exists_nowhere(
+    cluster: Cluster, terminal: Callable[..., Terminal], tmp_path: Path
+) -> None:
+    ana = Person(cluster.options, tmp_path / "ana", "starting-ana")
+    ana.ok("register", ana.name)
+    ana.ok("group", "create", "starting")
+    for name, reply, result in (("campaign", "y", "up to date"), ("future", "n", "create the directory")):
+        command: Terminal = terminal(ana.environment, "sync", "add", f"starting/{name}", str(tmp_path / name))
+        command.expect(f"starting has no share {name}.")
+        command.type(reply)
+        command.expect(result)
+    ana.ok("sync", "add", "starting/scripted", str(tmp_path / "scripted"), "--yes")
+    ana.ok("sync", "add", "starting/awaited", str(tmp_path / "awaited"))
+    assert [share["name"] for share in ana.ok("ls", "starting")] == ["campaign", "scripted"]
+    assert not (tmp_path / "future").exists()
