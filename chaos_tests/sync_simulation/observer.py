@@ -286,9 +286,6 @@ class Observer:
         tree, disks = self._contents.in_version(head), {device: self.read(device) for device in self._devices}
         # Withdrawing the version that replaced a file brings back the file's earlier content, which may exist nowhere.
         absent = edits_in(tree).difference(*map(edits_in, disks.values()))
-        # A lost version may have renamed a file that was withdrawn meanwhile. Its holders no longer serve it.
-        served = [self._served_edits(device, disk) for device, disk in disks.items()]
-        absent |= self._oracle.withdrawn.difference(*served)
         files = self._contents.manifests[head.manifest_id].files
         relocated = {file.path for file in files if file.source_stamp is not None}
         gone = [
@@ -297,6 +294,11 @@ class Observer:
             if entry.edit in absent
             and self._oracle.may_be_gone(entry.edit, path, is_relocated=path in relocated)
         ]
+        if head.era:
+            # A lost version may have renamed a file that was withdrawn meanwhile. Its holders no longer serve it.
+            served = [self._served_edits(device, disk) for device, disk in disks.items()]
+            unserved = self._oracle.withdrawn.difference(absent, *served)
+            gone += [path for path, entry in tree.items() if entry.edit in unserved]
         unblocked = [device for device in disks if not await self._awaits_decision(device)]
         for device in unblocked:
             disk = disks[device]

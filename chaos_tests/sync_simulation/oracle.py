@@ -173,7 +173,7 @@ class Oracle:
 
     def may_be_gone(self, edit: int, path: str, *, is_relocated: bool) -> bool:
         """Whether a version may list content that users have withdrawn, or have overwritten without a snapshot."""
-        if edit in self.withdrawn or (is_relocated and edit in self._in_withdrawn_versions):
+        if is_relocated and edit in self._in_withdrawn_versions:
             return True
         may_return = bool(self.withdrawn) or edit in self._unconfirmed or self._was_moved_unseen(edit, path)
         return may_return and edit in self._without_snapshot and edit not in self._live
