@@ -467,6 +467,7 @@ def test_sync_add_offers_to_create_a_folder_that_exists_nowhere(
         command.type(reply)
         command.expect(result)
     ana.ok("sync", "add", "starting/scripted", str(tmp_path / "scripted"), "--yes")
+    ana.ok("sync", "add", "starting/campain", str(tmp_path / "mistyped"), "--yes")
     ana.ok("sync", "add", "starting/awaited", str(tmp_path / "awaited"))
     assert [share["name"] for share in ana.ok("ls", "starting")] == ["campaign", "scripted"]
     assert not (tmp_path / "future").exists()
