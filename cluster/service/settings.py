@@ -11,6 +11,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from trimaran.structs import FrozenStruct
+from trimaran.version import __version__
 
 _POSITIVE_SETTINGS = (
     "attempts_seconds",
@@ -32,7 +33,7 @@ class ServiceSettings(FrozenStruct):
 
     cluster_id: str
     data_dir: Path  # the node's signing keys are in `data_dir / "signing"`
-    version: str = "1.0.0"
+    version: str = __version__
 
     # Deadlines. Longer than an election, but shorter than the client's timeout.
     propose_seconds: float = 5.0  # timeout for a write; after it, the outcome is unknown

@@ -17,6 +17,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from testkit.trackers.processes import Trackers
 from testkit.waiting import until
+from trimaran import __version__
 
 ROOT = Path(__file__).parents[2]
 ALERTS = ROOT / "deploy" / "prometheus" / "alerts.yml"
@@ -77,7 +78,7 @@ def test_node_exports_health_metrics(metrics: str) -> None:
     assert found["trimaran_operator_expiry_timestamp_seconds", "operator"] > now + 1800 * day
     assert now - 60 < found["trimaran_snapshot_saved_timestamp_seconds",] <= now + 1
     assert found["trimaran_clock_ahead_seconds",] == 0
-    assert [name[1] for name in found if name[0] == "trimaran_build_info"] == ["1.0.0"]
+    assert [name[1] for name in found if name[0] == "trimaran_build_info"] == [__version__]
     if sys.platform == "linux":
         assert found["process_resident_memory_bytes",] > 10_000_000
         assert 5 < found["process_open_fds",] < found["process_max_fds",]
