@@ -10,14 +10,14 @@ block, and any thread may call them.
 from __future__ import annotations
 
 import threading
-from contextlib import nullcontext, suppress
+from contextlib import nullcontext
 from pathlib import Path
 from typing import Final
 from weakref import WeakValueDictionary
 
 from cluster.api.durable_files import write_durably
 from peer.manifest import Manifest, ManifestError, Page, Root
-from peer.manifest_pages import ManifestMismatchError
+from peer.manifest_pages import LaterFormatError, ManifestMismatchError
 
 PAGE_SUFFIX: Final = ".page"
 # Matches a hash in a file name. A home may be an existing folder, in which files without a hash belong to the user.
@@ -88,7 +88,11 @@ class ManifestFolder:
             pages = {name for name in names if name.endswith(PAGE_SUFFIX)}
             used: set[bytes] = set()
             for manifest_id in names - pages if pages else ():
-                with suppress(FileNotFoundError, ManifestError, ManifestMismatchError):
+                try:
                     used.update(self._read_root(manifest_id).page_hashes)
+                except LaterFormatError:
+                    return  # Any of the pages may belong to that manifest.
+                except (FileNotFoundError, ManifestError, ManifestMismatchError):
+                    continue
             for name in pages.difference(map(page_name, used)):
                 (self.path / name).unlink(missing_ok=True)

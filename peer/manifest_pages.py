@@ -55,6 +55,10 @@ class ManifestError(ValueError):
         self.path = path
 
 
+class LaterFormatError(ManifestError):
+    """A later release has written a manifest, in a format that this one cannot read."""
+
+
 class ManifestMismatchError(ValueError):
     """The bytes do not match the requested manifest id or page hash. Another peer may have the correct bytes."""
 
@@ -113,13 +117,19 @@ class PageEntries(Struct, frozen=True, array_like=True, forbid_unknown_fields=Tr
 _page_decoder: Final = msgspec.msgpack.Decoder(PageEntries)
 
 
-def decode_verified(decoder: msgspec.msgpack.Decoder[T], compressed: bytes | memoryview, hex_hash: str) -> T:
+def decompress_verified(compressed: bytes | memoryview, hex_hash: str) -> bytes:
+    """Return the encoded form of a root or a page. Raises ManifestMismatchError if it has another hash."""
     try:
         encoded = decompress(compressed, PAGE_BYTES_MAX)
     except DecompressionError as error:
         raise ManifestMismatchError(str(error)) from None
     if blake3_digest(encoded).hex() != hex_hash:
         raise ManifestMismatchError("the bytes have another hash")
+    return encoded
+
+
+def decode_canonical(decoder: msgspec.msgpack.Decoder[T], encoded: bytes) -> T:
+    """Decode a root or a page. Raises ManifestError unless encoding it again gives the same bytes."""
     try:
         decoded = decoder.decode(encoded)
     except DECODE_ERRORS as error:
@@ -167,7 +177,7 @@ class Page:
     @classmethod
     def decode(cls, compressed: bytes, page_hash: bytes) -> Page:
         """Decode and validate a full page. Raises errors as `Root.decode` does."""
-        entries = decode_verified(_page_decoder, compressed, page_hash.hex())
+        entries = decode_canonical(_page_decoder, decompress_verified(compressed, page_hash.hex()))
         validate_page(entries, "folder", is_full=True)
         return cls(entries)
 

@@ -7,10 +7,13 @@ are lowercase fragments.
 from __future__ import annotations
 
 from pathlib import Path
+from typing import Final
 
 from cluster.api import types as t
 from cluster.client.errors import TrackerError
+from peer.manifest_pages import LaterFormatError
 from trimaran.errors import (
+    ConflictError,
     IntegrityError,
     NoSpaceError,
     NotFoundError,
@@ -20,6 +23,7 @@ from trimaran.errors import (
 )
 from trimaran.hints import command_line
 from trimaran.reports import Entry
+from trimaran.version import __version__
 
 
 def file_unknown() -> TrimaranError:
@@ -60,7 +64,17 @@ class ShortageError(NoSpaceError):
         self.lacking_bytes = lacking_bytes
 
 
+# The codes of `bad_manifest`. Fetching the same manifest again would give the same error.
+UNUSABLE_MANIFEST_CODES: Final = ("bad-manifest", "upgrade-needed")
+
+
 def bad_manifest(file: t.FileView | Entry, error: ValueError) -> TrimaranError:
+    if isinstance(error, LaterFormatError):
+        return ConflictError(
+            f"{share_label(file)} was published with a later release than this one ({__version__}). Nothing was written. "
+            "To receive it, upgrade Trimaran.",
+            code="upgrade-needed",
+        )
     return IntegrityError(
         f"The manifest of {share_label(file)} cannot be used: {error}.",
         code="bad-manifest",

@@ -21,6 +21,7 @@ from typing import Any, Final, TypeAlias
 from cluster.api import types as t
 from cluster.api.network.backoff import backoff_seconds
 from cluster.api.tasks import cancel_and_wait, wait_for_event
+from peer.download.errors import UNUSABLE_MANIFEST_CODES
 from peer.home.home import Home
 from peer.home.records import FolderConfig, GetRequest, GroupKey, ShareRequest
 from peer.patterns import Patterns
@@ -429,7 +430,7 @@ class Reconciler:
         elif isinstance(step, s.Share):
             seconds = timings.peer_retry_seconds if step.request.is_queued and is_waiting else math.inf
         elif status is not None and (
-            status.state is SyncState.SKIPPED or status.code in ("bad-manifest", *FINAL_CODES)
+            status.state is SyncState.SKIPPED or status.code in (*UNUSABLE_MANIFEST_CODES, *FINAL_CODES)
         ):
             # Retrying the same version would give the same result.
             seconds = math.inf

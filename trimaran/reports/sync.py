@@ -87,7 +87,7 @@ class SkippedShare(FrozenStruct):
     "excluded", "not-included", "too-large", "shared-earlier", "deleted-locally", "synced-elsewhere", "pinned", "paused",
     "removed", "moved", "rename-blocked", "unsafe-path", "unsafe-link", "local-changes", "unpublished", "stale-copy", "ahead",
     "owner-changed", "busy-paths", "mass-deletion", "old-files", "hook-failed", "checking", "check-failed", "cannot-switch",
-    "in-use", "side-file", "maybe-withdrawn" and "too-many-versions".
+    "in-use", "side-file", "maybe-withdrawn", "too-many-versions" and "upgrade-needed".
     """
 
     name: str

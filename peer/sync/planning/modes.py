@@ -59,6 +59,9 @@ Candidates: TypeAlias = Iterator[Step | Status]
 
 def _plan_two_way(situation: Situation, folder: FolderConfig, head: t.FileView) -> Candidates:
     copy, target = situation.copy, target_version(situation)
+    # A version that builds on an earlier one would take the head's changes away from the devices that can read it.
+    if (unreadable := situation.unavailable.get(position_of(head))) and unreadable.code == "upgrade-needed":
+        yield unreadable
     yield from _adopt_existing_files(situation, folder, head)
     if _has_other_base(copy, head) and situation.history is None:
         yield STARTING

@@ -13,6 +13,7 @@ from cluster.api import types as t
 from cluster.api.network.backoff import backoff_seconds
 from cluster.api.tasks import KeyedLocks, TaskSet, wait_for_event
 from peer.download.downloads import Downloads
+from peer.download.errors import UNUSABLE_MANIFEST_CODES
 from peer.sharing.fetcher import HEDGE_SECONDS, RETRY_SECONDS_MIN, FetchRequest
 from peer.sync.failures import as_trimaran_error, status_after
 from peer.sync.planning.situation import Status
@@ -88,7 +89,7 @@ class ManifestSearch:
                     request.answered.peer_ids.clear()
                     if loop.time() >= timer.when() or status.state is SyncState.BLOCKED:
                         report()
-                    if status.code == "bad-manifest":
+                    if status.code in UNUSABLE_MANIFEST_CODES:
                         return
                 self._copies.mark_dirty(live)
                 await asyncio.sleep(

@@ -90,6 +90,7 @@ FACTS: dict[str, dict[str, Any]] = {
     "renamed": {"copy.name": "old"},
     "no manifest": {"held": {(0, 1), (0, 2)}},
     "author offline": {"unavailable": {(0, 3): Status(SyncState.WAITING, "no-peers")}},
+    "later format": {"unavailable": {(0, 3): Status(SyncState.BLOCKED, "upgrade-needed")}},
     "no base": {"copy.base": None, "copy.outstanding": None},
     "restored": {"copy.is_restored": True, "copy.outstanding": None},
     "stale path": {"disk.has_stale_paths": True},
@@ -126,6 +127,7 @@ folder deleted                              | deleted-locally   | deleted-locall
 
 new head                                    | Update            | stale-copy        | Update            | Update
 new head, edit                              | Update            | stale-copy        | Update            | Update
+new head, no manifest, later format, edit   | upgrade-needed    | -                 | -                 | -
 new head, pinned                            | pinned            | stale-copy        | pinned            | pinned
 new head, size limit                        | too-large         | -                 | too-large         | too-large
 new head, download paused, staging          | paused            | -                 | paused            | paused
