@@ -25,5 +25,5 @@ class UnsupportedClusterVersionError(ValueError):
     def __init__(self, cluster_version: int) -> None:
         super().__init__(
             f"The cluster version is {cluster_version}, but this release of Trimaran supports only up to {CLUSTER_VERSION_MAX}. "
-            "Install the version that the other nodes run, then restart this node. Its data directory is unchanged."
+            "Upgrade Trimaran to the release that has last run in this cluster, then restart this node. Its data directory is unchanged."
         )

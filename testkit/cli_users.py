@@ -20,7 +20,7 @@ from testkit.processes import Process, wait_until
 
 ROOT = Path(__file__).parents[1]
 # Every daemon creates these files.
-UNUSED_HOME_FILES = {".gitignore", "lock", "manifests", "background.log", "peer.log"}
+UNUSED_HOME_FILES = {".gitignore", "lock", "manifests", "background.log", "peer.log", "trimaran-release"}
 
 
 def install_startup_code(folder: Path, source: str) -> dict[str, str]:

@@ -22,7 +22,7 @@ from typing import Any, Final, Literal, NamedTuple, Self
 from msgspec import Struct
 
 from trimaran.errors import TrimaranError, usage_error
-from trimaran.home import CONFIG_FILE, STATE_FILE, check_home_format, expand_path, home_folder, saved_ca_path
+from trimaran.home import CONFIG_FILE, HOME_FORMAT, expand_path, home_folder, saved_ca_path
 from trimaran.ownership import reject_foreign_home, reject_foreign_owner
 from trimaran.values import (
     parse_address,
@@ -175,7 +175,7 @@ class HomeOptions:
         home = home_folder(self.home or os.environ.get("TRIMARAN_HOME", ""))
         config = absolute_path(self.config or os.environ.get("TRIMARAN_CONFIG", ""))
         # Later layers replace earlier ones: the named file, then the environment, then the flags.
-        overrides = _read_named_file(Path(config)) if config else {}
+        overrides = _read_named_file(Path(config), home) if config else {}
         for key in SETTINGS:
             if text := os.environ.get(environment_variable(key)):
                 overrides[key] = ConfigEntry(
@@ -245,19 +245,21 @@ def key_in_environment() -> str:
 def saved_settings(home: Path) -> dict[str, ConfigEntry]:
     """Return the entries of the home's `config.toml`, which may be missing. Raises `UsageError`."""
     reject_foreign_home(home)
-    check_home_format(home / STATE_FILE)
-    return _read_file(home / CONFIG_FILE)
+    return _read_file(home / CONFIG_FILE, home)
 
 
-def _read_named_file(path: Path) -> dict[str, ConfigEntry]:
+def _read_named_file(path: Path, home: Path) -> dict[str, ConfigEntry]:
     reject_foreign_owner(path)
     if not path.exists():
         raise usage_error(f"There is no settings file {path}.", "Check --config or TRIMARAN_CONFIG.")
-    return _read_file(path)
+    return _read_file(path, home)
 
 
-def _read_file(path: Path) -> dict[str, ConfigEntry]:
-    """Read a settings file. A relative path in it starts at the file, never at the working directory."""
+def _read_file(path: Path, home: Path) -> dict[str, ConfigEntry]:
+    """Read a settings file for a home. A relative path in it starts at the file, never at the working directory.
+
+    An unknown setting is a typing error, unless a later release has used the home and may know the setting.
+    """
     try:
         table = tomllib.loads(path.read_text(encoding="utf-8"))
     except (FileNotFoundError, NotADirectoryError):
@@ -269,6 +271,9 @@ def _read_file(path: Path) -> dict[str, ConfigEntry]:
     entries = {}
     for key, value in table.items():
         if key not in SETTINGS:
+            if HOME_FORMAT.later_release(home):
+                continue
+            HOME_FORMAT.check(home)  # Another format is the better explanation.
             raise usage_error(
                 f"The settings file {path} has an unknown setting “{key}”.",
                 f"Remove it. The settings are: {', '.join(SETTINGS)}",

@@ -19,7 +19,8 @@ import msgspec
 from trimaran.structs import FrozenStruct
 
 _MAGIC_PREFIX = b"trimaran snapshot "
-MAGIC = _MAGIC_PREFIX + b"7\n"
+_FORMAT = 7
+MAGIC = _MAGIC_PREFIX + b"%d\n" % _FORMAT
 DESCRIPTION_BYTES_MAX = 1 << 20
 _DIGEST_BYTES = 32
 _PART_BYTES = 1 << 20
@@ -58,12 +59,15 @@ class SnapshotFile:
         """Read the description. Raises `SnapshotFileError` and `OSError`."""
         self.path = path
         with path.open("rb") as file:
-            self._head = file.readline(len(MAGIC))
+            self._head = file.readline(2 * len(MAGIC))
             if not self._head.startswith(_MAGIC_PREFIX):
                 raise SnapshotFileError(f"{path} is not a Trimaran snapshot")
             if self._head != MAGIC:
+                number = self._head.removeprefix(_MAGIC_PREFIX).strip()
+                is_later = number.isdigit() and int(number) > _FORMAT
+                remedy = "upgrade Trimaran" if is_later else "use that version"
                 raise SnapshotFileError(
-                    f"{path} was written by another version of Trimaran; use that version to read it"
+                    f"{path} was written by another version of Trimaran; {remedy} to read it"
                 )
             line = file.readline(DESCRIPTION_BYTES_MAX)
             self._head += line

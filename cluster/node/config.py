@@ -25,7 +25,7 @@ import tomlkit
 
 from cluster.api.network.addresses import join_host_port
 from cluster.consensus import NodeInfo
-from cluster.node.data_folder import DataFolder, check_data_format
+from cluster.node.data_folder import DATA_FORMAT, DataFolder
 from cluster.node.errors import ConfigError
 from cluster.raft.settings import RaftSettings
 from cluster.service.settings import ServiceSettings
@@ -98,7 +98,7 @@ def load_config(
 ) -> NodeConfig:
     """Load the configuration of an existing data folder. Flags that are None are ignored.
 
-    Variables apply only if they are passed in `environment`. Raises `ConfigError`.
+    Variables apply only if they are passed in `environment`. Raises `ConfigError`, and `UsageError` for the format.
     """
     environment = environment or {}
     path = data_dir or environment.get(PREFIX + "DATA_DIR")
@@ -107,7 +107,7 @@ def load_config(
             "the node's data folder is not set: use --data-dir or TRIMARAN_DATA_DIR", field="data_dir"
         )
     folder = DataFolder(Path(path).expanduser().absolute())
-    check_data_format(folder)
+    DATA_FORMAT.check(folder.path)
     return _build_config(
         folder, _Sources(flags or {}, environment, _read_toml(folder.settings), folder.settings)
     )

@@ -13,6 +13,7 @@
     tls/            this node's certificates and keys
     operator/       an operator's certificate and key
     invite-only     marks that the node must close registration before it first serves
+    trimaran-release  the latest release that has used the folder
 
 An embedded tracker (one that the daemon runs inside a user's home) also has:
 
@@ -35,16 +36,15 @@ from pathlib import Path
 from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 
+from cluster.api.durable_files import write_durably
 from cluster.consensus import NodeInfo
-from cluster.node.errors import ConfigError, DataFormatError
+from cluster.node.errors import ConfigError
 from state_machine.commands import ClaimTracker
 from trimaran.hints import command_line
+from trimaran.stored_format import MigrationSteps, StoredFormat
 from trimaran.structs import FrozenStruct
-
-# The format of everything in a data directory, including the meaning of the commands in its log. A log of another
-# format must never be replayed, because the same commands could produce a different state.
-DATA_FORMAT: Final = 8
 
 
 class DataFolder:
@@ -101,26 +101,41 @@ class _FormatHeader(msgspec.Struct):
     format: int = 1  # A file without this field has the first format.
 
 
-def check_data_format(folder: DataFolder) -> None:
-    """Raise `DataFormatError` if the directory has another format. Changes no file.
-
-    A missing or damaged `cluster.json` passes, and is reported by `ClusterIdentity.load`.
-    """
+def _read_format_number(path: Path) -> int | None:
+    """Return the format in `cluster.json`, or None if that is missing or damaged, which `ClusterIdentity.load` reports."""
     try:
-        found = msgspec.json.decode(folder.cluster.read_bytes(), type=_FormatHeader).format
+        return msgspec.json.decode(DataFolder(path).cluster.read_bytes(), type=_FormatHeader).format
     except (OSError, msgspec.DecodeError):
-        return
-    if found != DATA_FORMAT:
-        raise DataFormatError(
-            f"The data directory {folder.path} was written by another version of Trimaran: it has format {found}, "
-            f"and this version reads format {DATA_FORMAT}. Nothing was changed."
-        )
+        return None
+
+
+def _write_format_number(path: Path, number: int) -> None:
+    folder = DataFolder(path)
+    write_durably(folder.cluster, replace(ClusterIdentity.load(folder), format=number).encode())
+
+
+# The format of everything in a data directory, including the meaning of the commands in its log. A log of another
+# format must never be replayed, because the same commands could produce a different state.
+DATA_FORMAT: Final = StoredFormat(
+    description="data directory",
+    error_code="data-format",
+    oldest=8,
+    current=8,
+    read_number=_read_format_number,
+)
+# `node.toml` and `cluster.json` are read before the folder is locked, so no step may change their meaning.
+MIGRATION_STEPS: Final[MigrationSteps] = {}
+
+
+def migrate(folder: DataFolder) -> None:
+    """Bring a data folder that this process has locked to the current format. Raises `UsageError` and `OSError`."""
+    DATA_FORMAT.migrate(folder.path, MIGRATION_STEPS, _write_format_number)
 
 
 class ClusterIdentity(FrozenStruct):
     """The content of `cluster.json`: the cluster id, and the initial members that the node contacts."""
 
-    format: int = DATA_FORMAT
+    format: int = DATA_FORMAT.current
     cluster_id: str
     members: list[NodeInfo]
 
@@ -129,8 +144,8 @@ class ClusterIdentity(FrozenStruct):
 
     @classmethod
     def load(cls, folder: DataFolder) -> ClusterIdentity:
-        """Read `cluster.json`. Raises `ConfigError` if the folder is not a data folder or has another format."""
-        check_data_format(folder)
+        """Read `cluster.json`. Raises `ConfigError` if the folder is not a data folder, and `UsageError` for its format."""
+        DATA_FORMAT.check(folder.path)
         try:
             return msgspec.json.decode(folder.cluster.read_bytes(), type=cls)
         except OSError as error:

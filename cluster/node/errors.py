@@ -9,10 +9,6 @@ class ConfigError(Exception):
         self.field = field
 
 
-class DataFormatError(ConfigError):
-    """Another version of Trimaran wrote the data directory, in a format that this version cannot read."""
-
-
 class NodeError(Exception):
     """The node cannot start, or had to stop."""
 

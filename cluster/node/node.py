@@ -37,7 +37,7 @@ from cluster.http.server import LimitedSite, make_runner
 from cluster.node.certificates import authority as tls
 from cluster.node.certificates.renewal import CertificateRenewal, renew_if_due
 from cluster.node.config import HostPort, NodeConfig, load_config, raft_settings, service_settings
-from cluster.node.data_folder import ClusterIdentity, DataFolder, load_tracker_owner
+from cluster.node.data_folder import ClusterIdentity, DataFolder, load_tracker_owner, migrate
 from cluster.node.errors import ConfigError, NodeConflictError, NodeError, StorageError
 from cluster.node.join import NodeAdmission, NodeAuthority
 from cluster.node.lan_discovery import LanDiscovery
@@ -60,6 +60,7 @@ from cluster.service.authority import AuthorityError
 from cluster.service.service import Service
 from state_machine.commands import SetPolicy
 from state_machine.machine import StateMachine
+from trimaran.errors import TrimaranError
 
 _log = logging.getLogger("cluster.app")
 
@@ -83,6 +84,7 @@ def run_node(
     use_small_tls_buffers()
     raise_descriptor_limit(DESCRIPTORS)
     with lock_folder(config.folder), raised_gc_thresholds():
+        migrate(config.folder)
         event_loop.run(_run(config, ready, stop_with_stdin=stop_with_stdin))
 
 
@@ -338,7 +340,7 @@ def main() -> int:
     """
     try:
         run_node(load_config(Path(sys.argv[1]), environment=os.environ), _print_ready, stop_with_stdin=True)
-    except (ConfigError, NodeError) as error:
+    except (ConfigError, NodeError, TrimaranError) as error:
         sys.stderr.write(f"{error}\n")
         return EXIT_CONFLICT if isinstance(error, NodeConflictError) else 1
     return 0

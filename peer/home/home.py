@@ -1,6 +1,7 @@
 """The layout and the lock of a home, its saved manifests, and the record of which cluster and user it belongs to.
 
     HOME/lock               flock held by the daemon; contains its process id
+    HOME/trimaran-release   the latest release that has used the home
     HOME/.gitignore         keeps the home out of Git
     HOME/peer.key           the device's private key
     HOME/peer.pem           the device's certificate, renewed automatically
@@ -35,14 +36,16 @@ import msgspec
 
 from cluster.api.durable_files import write_durably
 from cluster.api.signatures import signer_of
+from peer.home.state_db import write_format_number
 from peer.manifest import Manifest
 from peer.manifest_folder import HASH_GLOB, PAGE_SUFFIX, ManifestFolder
 from peer.paths import staging_name
 from state_machine.schema.names import ANY_KEY, is_key_user, name_error
 from trimaran.errors import ConflictError, UsageError
-from trimaran.home import STATE_FILE, check_home_format, has_tracker
+from trimaran.home import HOME_FORMAT, STATE_FILE, has_tracker
 from trimaran.key_directories import make_key_directory
 from trimaran.ownership import reject_foreign_home
+from trimaran.stored_format import MigrationSteps
 from trimaran.structs import FrozenStruct
 
 KEY_FILE = "peer.key"
@@ -50,6 +53,7 @@ LOGIN_FILE = "login.pem"
 SIGN_IN_FILE = "login.json"
 PENDING_USER_FILE = "pending-user"
 UNUSED_SECONDS = 3600.0  # The minimum age at which an unreferenced manifest is deleted.
+MIGRATION_STEPS: MigrationSteps = {}
 
 
 class HomeInUseError(ConflictError):
@@ -76,7 +80,7 @@ class Home:
             # The user may have chosen an existing folder, so its mode is left unchanged.
             self.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
             reject_foreign_home(self.folder)
-            check_home_format(self.state_file)
+            HOME_FORMAT.check(self.folder)
             make_key_directory(self.folder)
             self.manifests.mkdir(mode=0o700, exist_ok=True)
             with contextlib.suppress(PermissionError):
@@ -89,7 +93,10 @@ class Home:
             ) from error
 
     def lock(self) -> None:
-        """Lock the home without waiting. Calls nest, and each needs an `unlock`. Raises `HomeInUseError`."""
+        """Lock the home without waiting, and migrate it. Calls nest, and each needs an `unlock`.
+
+        Raises `HomeInUseError`, `UsageError` for a format that this release cannot read, and `OSError`.
+        """
         if self._lock is not None:
             self._lock_count += 1
             return
@@ -108,6 +115,11 @@ class Home:
         os.ftruncate(descriptor, 0)
         os.pwrite(descriptor, f"{os.getpid()}\n".encode(), 0)
         self._lock, self._lock_count = descriptor, 1
+        try:
+            HOME_FORMAT.migrate(self.folder, MIGRATION_STEPS, write_format_number)
+        except BaseException:
+            self.unlock()
+            raise
         # Delete the temporary files that a killed process left behind.
         for unfinished in self.folder.glob(".*.new"):
             unfinished.unlink(missing_ok=True)

@@ -3,7 +3,8 @@
 The directory describes itself, and needs neither the home nor the trackers.
 
     DIR/NAME                                   the newest stored version, as read-only hard links to objects
-    DIR/.trimaran/replica                      `REPLICA_FORMAT`, the group, and the peer that uses the directory
+    DIR/.trimaran/replica                      the format, the group, and the peer that uses the directory
+    DIR/.trimaran/trimaran-release             the latest release that has used the directory
     DIR/.trimaran/shares/ID/index.json         the `ShareRecord`: the share's name and versions
     DIR/.trimaran/shares/ID/manifests/HASH     the manifest of each version; see `ManifestFolder`
     DIR/.trimaran/shares/ID/objects/HASH       the content of each file, named by its file hash
@@ -35,11 +36,10 @@ from peer.paths import METADATA_FOLDER
 from peer.replica.rules import StoredVersion
 from peer.storage.index import disk_bytes
 from peer.storage.trash import make_trash
-from trimaran.errors import UsageError
+from trimaran.stored_format import RELEASE_FILE, MigrationSteps, StoredFormat
 
 log = logging.getLogger("trimaran.peer.replica")
 
-REPLICA_FORMAT: Final = 2  # The format version of the whole directory.
 SHARES: Final = f"{METADATA_FOLDER}/shares"
 _OWNER: Final = f"{METADATA_FOLDER}/replica"
 
@@ -139,22 +139,51 @@ class ShareDirectory:
         self.measure_manifests()
 
 
+def _read_marker(folder: Path) -> tuple[str, str]:
+    """Return the two lines of the marker file: the format number and the owner."""
+    number, _, owner = (folder / _OWNER).read_text(errors="replace").strip().partition("\n")
+    return number, owner
+
+
+def _read_format_number(folder: Path) -> int | None:
+    try:
+        return int(_read_marker(folder)[0])
+    except OSError:
+        return None
+    except ValueError:  # The first development builds wrote no number.
+        return 0
+
+
+def _write_format_number(folder: Path, number: int) -> None:
+    write_durably(folder / _OWNER, f"{number}\n{_read_marker(folder)[1]}\n".encode())
+
+
+REPLICA_FORMAT: Final = StoredFormat(
+    description="replica",
+    error_code="replica-format",
+    oldest=2,
+    current=2,
+    read_number=_read_format_number,
+    release_file=f"{METADATA_FOLDER}/{RELEASE_FILE}",
+)
+MIGRATION_STEPS: Final[MigrationSteps] = {}
+
+
+def migrate(folder: Path) -> None:
+    """Bring a replica's directory to the current format. It has no lock of its own, and relies on that of the home."""
+    REPLICA_FORMAT.migrate(folder, MIGRATION_STEPS, _write_format_number)
+
+
 def read_owner(folder: Path) -> Owner | None:
     """Return the owner of a replica's directory, or None if `folder` is not one or is not mounted.
 
-    Raises UsageError (`replica-format`) if the directory has another format.
+    Raises UsageError (`replica-format`) if this release can neither read nor migrate the directory.
     """
+    REPLICA_FORMAT.check(folder)
     try:
-        format_number, _, owner = (folder / _OWNER).read_text(errors="replace").strip().partition("\n")
+        _, owner = _read_marker(folder)
     except OSError:
         return None
-    if format_number != str(REPLICA_FORMAT):
-        raise UsageError(
-            f"The replica in {folder} was written by another version of Trimaran, in a format that this version "
-            "cannot read. Nothing was changed.",
-            code="replica-format",
-            hint="Use the version that wrote it, or choose an empty folder for a new replica.",
-        )
     group_key, _, peer_id = owner.rpartition(" ")
     return Owner(group_key, peer_id) if os.path.isdir(folder / SHARES) else None  # noqa: PTH112 - raises no OSError
 
@@ -169,6 +198,7 @@ def take_ownership(folder: Path, group: GroupKey, peer_id: str) -> None:
     folder.mkdir(parents=True, exist_ok=True)
     previous_owner = read_owner(folder)
     make_trash(folder)
+    migrate(folder)
     if previous_owner is not None and previous_owner.peer_id != peer_id:
         # The directory may come from another cluster that used the same ids. Its versions are therefore
         # orphans, which are never deleted automatically, until these trackers list them.
@@ -177,7 +207,7 @@ def take_ownership(folder: Path, group: GroupKey, peer_id: str) -> None:
                 version.is_orphaned = True
             ShareDirectory(folder, record.share_id).save_record(record)
     (folder / SHARES).mkdir(exist_ok=True)
-    write_durably(folder / _OWNER, f"{REPLICA_FORMAT}\n{group} {peer_id}\n".encode())
+    write_durably(folder / _OWNER, f"{REPLICA_FORMAT.current}\n{group} {peer_id}\n".encode())
 
 
 def read_records(folder: Path) -> list[ShareRecord]:

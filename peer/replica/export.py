@@ -10,7 +10,14 @@ from typing import Final
 
 from peer.chunks import chunk_file
 from peer.manifest import FileEntry, Manifest
-from peer.replica.directory import ShareDirectory, ShareRecord, read_owner, read_records
+from peer.replica.directory import (
+    REPLICA_FORMAT,
+    ShareDirectory,
+    ShareRecord,
+    migrate,
+    read_owner,
+    read_records,
+)
 from peer.replica.rules import StoredVersion
 from peer.storage.atomic import PROCESS_UMASK, DirEntryRef, Tree, rename_new
 from trimaran.errors import ConflictError, IntegrityError, NotFoundError
@@ -30,6 +37,8 @@ def list_versions(folder: Path) -> list[ReplicaVersion]:
             code="not-found",
             hint="Name the folder that was given to `replica add`.",
         )
+    if REPLICA_FORMAT.check(folder) < REPLICA_FORMAT.current:  # Otherwise an export writes nothing here.
+        migrate(folder)
     return [_report(record, version) for record in read_records(folder) for version in record.versions]
 
 

@@ -17,11 +17,11 @@ from msgspec import Struct
 
 from cluster.api import types as t
 from cluster.api.batching import batched
-from cluster.api.tasks import wait_for_event
+from cluster.api.tasks import finish_in_thread, wait_for_event
 from cluster.client.errors import TrackerError
 from peer.download.downloads import Downloads
 from peer.download.space import DiskSpace
-from peer.replica.directory import Owner, read_owner
+from peer.replica.directory import Owner, migrate, read_owner
 from peer.replica.downloads import Job, Problem, ReplicaDownloads
 from peer.replica.inventory import Inventory, ReplicaConfig
 from peer.replica.rules import EvictionStep, LocalShareState, StoreVersions, next_replica_action
@@ -223,6 +223,7 @@ class Replica:
             problem = Problem(error.code, error.message)
         if owner == Owner(str(self.config.group), self._agent.peer_id):
             if not inventory.is_open:
+                await finish_in_thread(migrate, folder)
                 await inventory.open()
                 await inventory.announce(inventory.shares)
             return None

@@ -16,7 +16,6 @@ from cluster.api.safe_logs import redact_secrets
 from cluster.client.errors import TrackerError
 from cluster.node.errors import (
     ConfigError,
-    DataFormatError,
     NodeConflictError,
     NodeError,
     SnapshotError,
@@ -64,9 +63,6 @@ def _tracker_node_error(error: BaseException) -> TrimaranError | None:
         case CertificateError():
             hint = "Pass the cluster's CA with --ca FILE or TRIMARAN_CA. It is ca.pem in a tracker's data folder."
             return usage_error(message, hint, code="bad-certificate")
-        case DataFormatError():
-            hint = "Use the version that wrote it, or create a new cluster in another directory."
-            return usage_error(message, hint, code="data-format")
         case ConfigError():
             return usage_error(message)
         case AuthorityError() if error.denied:

@@ -42,9 +42,13 @@ def test_home(tmp_path: Path, home_format: int, was_killed: bool) -> None:
             shutil.copytree(source, home)
     if not was_killed:
         shutil.copytree(source, home)
+    if home_format == 99:
+        (home / "trimaran-release").write_text("7.1.0\n")
     before = contents(home)
     for argv in (("ls",), ("start", "--name", "ana"), ("start", "--foreground"), ("send", __file__)):
-        assert run_in(home, *argv).error["code"] == "home-format"
+        error = run_in(home, *argv).error
+        assert error["code"] == "home-format"
+        assert ("upgrade Trimaran to 7.1.0" in error["message"]) == (home_format == 99)
         assert contents(home) == before
 
 
@@ -65,11 +69,14 @@ def test_tracker_data_directory(tmp_path: Path, data_format: int | None) -> None
         ("run", "--data-dir", str(data)),
         ("local", "--nodes", "1", "--base-port", str(port), "--data-dir", str(data.parent)),
     ):
-        assert run_in(home, "tracker", *argv).error["code"] == "data-format"
+        error = run_in(home, "tracker", *argv).error
+        assert error["code"] == "data-format"
+        assert ("upgrade Trimaran" in error["message"]) == (data_format == 99)
         assert contents(data) == before
 
 
-def test_snapshot_file(tmp_path: Path) -> None:
+@pytest.mark.parametrize("file_format", [1, 99], ids=["older", "newer"])
+def test_snapshot_file(tmp_path: Path, file_format: int) -> None:
     snapshot = tmp_path / "backups/old.snapshot"
     snapshot.parent.mkdir()
     about = {
@@ -80,7 +87,7 @@ def test_snapshot_file(tmp_path: Path) -> None:
         "cluster_version": 6,
         "version": "0",
     }
-    data = b"trimaran snapshot 1\n" + json.dumps(about).encode() + b"\nthe state"
+    data = b"trimaran snapshot %d\n" % file_format + json.dumps(about).encode() + b"\nthe state"
     snapshot.write_bytes(data + hashlib.sha256(data).digest())
     before = contents(snapshot.parent)
     new_node = ("--data-dir", str(snapshot.parent / "n1"), "--node-id", "n1")
@@ -91,4 +98,5 @@ def test_snapshot_file(tmp_path: Path) -> None:
         error = run_in(tmp_path / "home", *argv).error
         assert error["code"] == "usage"
         assert "another version" in error["message"]
+        assert ("upgrade Trimaran" in error["message"]) == (file_format == 99)
         assert contents(snapshot.parent) == before

@@ -10,12 +10,21 @@ from golden_files import archive, assert_matches_golden, extract
 from samples import GROUP, MTIME_NS, PEER_ID, SMALL_FILES, manifest_of, open_store
 from type_descriptions import describe_types
 
-from peer.replica.directory import Owner, PlainFiles, ShareRecord, read_owner, read_records, take_ownership
+from peer.replica.directory import (
+    REPLICA_FORMAT,
+    Owner,
+    PlainFiles,
+    ShareRecord,
+    read_owner,
+    read_records,
+    take_ownership,
+)
 from peer.replica.export import export_version
 from peer.replica.objects import ObjectStore, StoredShare
 from peer.replica.plain_files import materialize
 from peer.replica.rules import StoredVersion
 from peer.storage.trash import Trash
+from trimaran import __version__
 from trimaran.errors import UsageError
 
 MANIFEST = manifest_of(SMALL_FILES)
@@ -57,6 +66,9 @@ def test_a_replica_is_written_as_before(tmp_path: Path) -> None:
             objects.add(share, {entry.file_hash: downloaded})
         record.plain = materialize(objects, share, MANIFEST, now=0.0, has_space=lambda _: True)
     share.save()
+    release_file = folder / REPLICA_FORMAT.release_file
+    assert release_file.read_text() == f"{__version__}\n"
+    release_file.unlink()  # It would change the sample with every release.
     assert_matches_golden("replica.txt", archive(folder))
 
 
@@ -77,14 +89,19 @@ def test_a_version_is_exported_from_the_golden_replica(tmp_path: Path) -> None:
     assert (output / "drafts").is_dir()
 
 
-@pytest.mark.parametrize("marker", [f"3\ncrew/4 {PEER_ID}\n", f"crew/4 {PEER_ID}\n"])
-def test_a_replica_of_another_format_is_rejected_and_left_unchanged(tmp_path: Path, marker: str) -> None:
+@pytest.mark.parametrize(
+    ("marker", "message"),
+    [(f"3\ncrew/4 {PEER_ID}\n", "upgrade Trimaran"), (f"crew/4 {PEER_ID}\n", "another version")],
+)
+def test_a_replica_of_another_format_is_rejected_and_left_unchanged(
+    tmp_path: Path, marker: str, message: str
+) -> None:
     folder = tmp_path / "replica"
     extract("replica.txt", folder)
     (folder / ".trimaran/replica").write_text(marker)
     before = archive(folder)
-    with pytest.raises(UsageError, match="another version"):
+    with pytest.raises(UsageError, match=message):
         export_version(folder, "plans", number=2, file_id=None, output=tmp_path / "output")
-    with pytest.raises(UsageError, match="another version"):
+    with pytest.raises(UsageError, match=message):
         take_ownership(folder, GROUP, PEER_ID)
     assert archive(folder) == before

@@ -129,7 +129,7 @@ def test_huge_and_deeply_nested_entries_are_rejected(data: bytes) -> None:
 )
 def test_an_entry_of_a_newer_version_stops_the_node(entry: list[object]) -> None:
     machine = StateMachine()
-    with pytest.raises(UnsupportedClusterVersionError, match="Install the version that the other nodes run"):
+    with pytest.raises(UnsupportedClusterVersionError, match="Upgrade Trimaran"):
         machine.apply([msgspec.msgpack.encode(entry)])
     assert machine.revision == 0
 

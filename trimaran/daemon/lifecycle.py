@@ -20,6 +20,7 @@ from trimaran.child_processes import child_options, module_command
 from trimaran.errors import ConflictError, TrimaranError, usage_error
 from trimaran.home import (
     BACKGROUND_LOG,
+    HOME_FORMAT,
     KEEP_RUNNING,
     LOCK_FILE,
     RESUME,
@@ -48,6 +49,9 @@ def start_daemon(
     The daemon is not a child of this process. Of the `TRIMARAN_` variables, it gets only those in `environment`.
     """
     home = options.home_folder
+    # Only a daemon opens the home's data, so a client can use the running daemon of a later release, whatever the format.
+    if lock_holder(home) is None:
+        HOME_FORMAT.check(home)
     with _noted_if_slow("Waiting for the daemon to start...", on_wait), _starting(home) as log:
         if lock_holder(home) is not None:
             return

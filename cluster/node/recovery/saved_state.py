@@ -18,8 +18,8 @@ from typing import Any
 from cluster.api.snapshot_file import SnapshotDescription, SnapshotFile, SnapshotFileError
 from cluster.consensus import NodeInfo
 from cluster.node.config import load_config
-from cluster.node.data_folder import ClusterIdentity, DataFolder
-from cluster.node.errors import NodeConflictError, NodeError, SnapshotError
+from cluster.node.data_folder import DATA_FORMAT, ClusterIdentity, DataFolder
+from cluster.node.errors import ConfigError, NodeConflictError, NodeError, SnapshotError
 from cluster.raft.recovery.stopped_folder import read_folder
 from cluster.raft.storage.journal_format import Identity
 from state_machine import codec
@@ -110,6 +110,11 @@ def read_node(data_dir: Path) -> SavedState:
     """Replay the log in a stopped node's data folder. Raises `ConfigError` and `NodeError`."""
     folder = DataFolder(data_dir.expanduser().absolute())
     cluster = ClusterIdentity.load(folder)
+    if cluster.format != DATA_FORMAT.current:
+        raise ConfigError(
+            f"{folder.path} has the format of an earlier release. To migrate it, start the node once, even without a "
+            f"quorum: {command_line('tracker run', data_dir=folder.path)}"
+        )
     node_id = load_config(folder.path).node_id
     moved_log = interrupted_recovery(folder, cluster.cluster_id)
     machine = _RecoveringMachine()
