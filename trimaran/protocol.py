@@ -6,8 +6,9 @@ Each message is a 4-byte big-endian length followed by msgpack. A connection car
 events; they are never dropped, so a slow client applies backpressure. While a call runs, the daemon also sends
 `Waiting` at regular intervals, so that the client can tell a slow call from a daemon that has frozen.
 
-Client and daemon must be the same build. Only the call `EXIT` and the `Failure` with the code `other-version` must
-stay compatible across builds.
+The protocol only grows. A daemon serves the clients of all earlier releases, which skip the messages, callbacks and
+fields that they do not know. It rejects any other client whose build differs with `other-version`. That client then
+asks it to `EXIT`, and starts its own daemon. A daemon never gives way to an earlier release.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ class Call(Struct, frozen=True):
     method: str
     arguments: dict[str, Any]
     build: str
-    options: Any = None  # The caller's `HomeOptions`. They are decoded only if the builds are equal.
+    options: Any = None  # The caller's `HomeOptions`. They are decoded only if the call is served.
 
 
 class Accepted(Struct, frozen=True, tag="accepted"):
@@ -80,7 +81,10 @@ def encode_message(message: Struct) -> bytes:
 
 @functools.cache
 def build_id() -> str:
-    """Return the build id: the version, and a checksum of the source that declares RPC methods and result types."""
+    """Return the build id: the version, and a checksum of the source that declares RPC methods and result types.
+
+    The checksum lets a developer's checkout replace a daemon that runs stale code of the same version.
+    """
     folder = Path(__file__).parent
     files = [folder / "client.py", *sorted(folder.glob("reports/*.py")), *sorted(folder.glob("rpc/*.py"))]
     return f"{version.__version__}+{zlib.crc32(b''.join(file.read_bytes() for file in files)):08x}"
@@ -90,7 +94,7 @@ def version_mismatch_error(client: str, daemon: str) -> TrimaranError:
     return ConflictError(
         f"The daemon has the version {daemon}, and its client has the version {client}. Nothing was done.",
         code="other-version",
-        hint="Install the same version for both, and restart the service or program that has the old one.",
+        hint="Upgrade the installation that runs the daemon, and restart its service. If this program was upgraded while it ran, restart it.",
     )
 
 

@@ -42,6 +42,7 @@ from trimaran.protocol import (
 )
 from trimaran.rpc.method import RPC_METHODS
 from trimaran.settings import HomeOptions
+from trimaran.version import is_later
 
 UNSENT_BYTES_MAX: Final = 1 << 20  # Progress events are dropped while a client has this much unread.
 DATA_BYTES_MAX: Final = 1 << 20  # Per `Data` message. This bounds the memory that a slow client costs.
@@ -105,7 +106,10 @@ class ControlServer:
             if call is None or self._is_stopped:  # A call after the stop would restart the engine.
                 return
             if call.method == EXIT:
-                writer.write(encode_message(Result(self._on_exit_request(call.arguments["if_idle"]))))
+                if_idle = call.arguments["if_idle"]
+                # Without `if_idle`, the client wants to run its own daemon instead.
+                may_exit = if_idle or not is_later(self._build, call.build)
+                writer.write(encode_message(Result(may_exit and self._on_exit_request(if_idle))))
                 return
             has_reported = asyncio.Event()  # Set whenever the call sends an event or data.
             handling = self.calls.start(self._handle(call, writer, has_reported))
@@ -167,7 +171,7 @@ class ControlServer:
                 except ConnectionError:
                     raise interrupted_error() from None
 
-        if call.build != self._build:
+        if call.build != self._build and not is_later(self._build, call.build):
             send(failure_message(version_mismatch_error(call.build, self._build)))
         else:
             send(Accepted())

@@ -52,17 +52,21 @@ def test_several_paths_go_to_the_only_group(
 
 
 @pytest.mark.slow
-def test_any_command_replaces_a_daemon_of_another_version(
-    person: Callable[[str], Person], tmp_path: Path
+@pytest.mark.parametrize(("version", "is_replaced"), [("0.9.0", True), ("9.0.0", False)])
+def test_any_command_replaces_an_older_daemon_and_uses_a_newer_one(
+    person: Callable[[str], Person], tmp_path: Path, version: str, is_replaced: bool
 ) -> None:
-    variables = install_startup_code(tmp_path, 'import trimaran\ntrimaran.version.__version__ = "9.0.0"\n')
+    variables = install_startup_code(
+        tmp_path, f"import trimaran\ntrimaran.version.__version__ = {version!r}\n"
+    )
     current = person("dan")
     other = Person(current.home, variables=variables)
     before = other.answer(
         "start", "--name", "dan", "--listen", "0.0.0.0:0", "--base-port", str(free_base_port(1))
     )
     status = current.answer("status")
-    assert status["pid"] not in (None, before["pid"])
+    assert status["pid"] is not None
+    assert (status["pid"] != before["pid"]) == is_replaced
     assert status["trackers"] == {"answering": 1, "all": 1}
 
 
