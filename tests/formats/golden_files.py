@@ -29,6 +29,8 @@ from pathlib import Path
 from peer.compression import decompress
 
 GOLDEN_DIRECTORY = Path(__file__).with_name("golden")
+# The golden files of each release. Nothing writes to them, so regeneration cannot hide an incompatible change.
+RELEASED_DIRECTORIES = sorted(Path(__file__).with_name("released").iterdir())
 
 _HEADER = re.compile(r"^-- (.+) \((\w+)\) --\n", re.MULTILINE)
 _BYTES_PER_LINE = 32
@@ -72,9 +74,9 @@ def archive_bytes(samples: Mapping[str, bytes]) -> str:
     return "".join("-- {} ({}) --\n{}".format(name, *_dump_bytes(data)) for name, data in samples.items())
 
 
-def extract(name: str, directory: Path) -> None:
+def extract(file: Path, directory: Path) -> None:
     """Create the files of a golden archive below a directory."""
-    for entry, kind, content in _entries(name):
+    for entry, kind, content in _entries(file):
         path = directory / entry
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         if kind == "directory":
@@ -88,14 +90,14 @@ def extract(name: str, directory: Path) -> None:
             path.write_bytes(_parse_bytes(kind, content))
 
 
-def extract_bytes(name: str) -> dict[str, bytes]:
+def extract_bytes(file: Path) -> dict[str, bytes]:
     """Return the byte strings of a golden archive by name."""
-    return {entry: _parse_bytes(kind, content) for entry, kind, content in _entries(name)}
+    return {entry: _parse_bytes(kind, content) for entry, kind, content in _entries(file)}
 
 
-def _entries(name: str) -> Iterator[tuple[str, str, str]]:
+def _entries(file: Path) -> Iterator[tuple[str, str, str]]:
     """Return the path, kind and content of each entry of a golden archive."""
-    _, *parts = _HEADER.split((GOLDEN_DIRECTORY / name).read_text(encoding="utf-8"))
+    _, *parts = _HEADER.split(file.read_text(encoding="utf-8"))
     return zip(parts[0::3], parts[1::3], parts[2::3], strict=True)
 
 

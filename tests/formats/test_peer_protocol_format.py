@@ -82,17 +82,17 @@ def test_peer_messages_are_written_as_before(tmp_path: Path) -> None:
     assert_matches_golden("peer_protocol.txt", archive_bytes(samples))
 
 
-def test_the_golden_peer_messages_are_decoded() -> None:
-    golden = extract_bytes("peer_protocol.txt")
-    path = m.SWARM_PATH.fullmatch(golden["path"].decode())
+def test_the_golden_peer_messages_are_decoded(golden: Path) -> None:
+    samples = extract_bytes(golden / "peer_protocol.txt")
+    path = m.SWARM_PATH.fullmatch(samples["path"].decode())
     assert path is not None and path.groups() == (MANIFEST_ID, "pieces", "7")
 
-    assert {name: m.decode(golden[name]) for name in FRAMES} == FRAMES
-    assert m.have_mask(m.decode(golden["have as indices"]), PIECES) == FEW_PIECES
-    assert m.have_mask(m.decode(golden["have as a bitmap"]), PIECES) == MANY_PIECES
+    assert {name: m.decode(samples[name]) for name in FRAMES} == FRAMES
+    assert m.have_mask(m.decode(samples["have as indices"]), PIECES) == FEW_PIECES
+    assert m.have_mask(m.decode(samples["have as a bitmap"]), PIECES) == MANY_PIECES
     for name, body in REQUESTS.items():
-        assert msgspec.msgpack.decode(golden[name], type=type(body)) == body
+        assert msgspec.msgpack.decode(samples[name], type=type(body)) == body
 
-    assert _lists_decoder.decode(golden["lists response"]) == [b"", chunks_of(LARGE_FILE).encoded]
-    parts = unpack(memoryview(golden["piece response"]), manifest_of(FILES), is_compressed=False)
+    assert _lists_decoder.decode(samples["lists response"]) == [b"", chunks_of(LARGE_FILE).encoded]
+    parts = unpack(memoryview(samples["piece response"]), manifest_of(FILES), is_compressed=False)
     assert [(offset, bytes(data)) for offset, data in parts] == [(0, b"true\nhello\n")]

@@ -72,9 +72,9 @@ def test_a_replica_is_written_as_before(tmp_path: Path) -> None:
     assert_matches_golden("replica.txt", archive(folder))
 
 
-def test_a_version_is_exported_from_the_golden_replica(tmp_path: Path) -> None:
+def test_a_version_is_exported_from_the_golden_replica(golden: Path, tmp_path: Path) -> None:
     folder, output = tmp_path / "replica", tmp_path / "output"
-    extract("replica.txt", folder)
+    extract(golden / "replica.txt", folder)
     assert read_owner(folder) == Owner(group_key="crew/4", peer_id=PEER_ID)
     (record,) = read_records(folder)
     assert (record.share_id, record.name, record.versions) == (8, "plans", [VERSION])
@@ -94,10 +94,10 @@ def test_a_version_is_exported_from_the_golden_replica(tmp_path: Path) -> None:
     [(f"3\ncrew/4 {PEER_ID}\n", "upgrade Trimaran"), (f"crew/4 {PEER_ID}\n", "another version")],
 )
 def test_a_replica_of_another_format_is_rejected_and_left_unchanged(
-    tmp_path: Path, marker: str, message: str
+    golden: Path, tmp_path: Path, marker: str, message: str
 ) -> None:
     folder = tmp_path / "replica"
-    extract("replica.txt", folder)
+    extract(golden / "replica.txt", folder)
     (folder / ".trimaran/replica").write_text(marker)
     before = archive(folder)
     with pytest.raises(UsageError, match=message):

@@ -191,8 +191,8 @@ async def test_the_log_is_written_as_before(tmp_path: Path) -> None:
     assert_matches_golden("log.txt", archive(tmp_path))
 
 
-async def test_the_golden_log_is_replayed(tmp_path: Path) -> None:
-    extract("log.txt", tmp_path)
+async def test_the_golden_log_is_replayed(golden: Path, tmp_path: Path) -> None:
+    extract(golden / "log.txt", tmp_path)
     assert ClusterIdentity.load(DataFolder(tmp_path)) == CLUSTER
     with (
         raft_storage(tmp_path) as (disk, runtime),
@@ -233,8 +233,8 @@ async def test_a_snapshot_is_written_as_before(tmp_path: Path) -> None:
     assert_matches_golden("snapshot.txt", archive(tmp_path))
 
 
-async def test_the_golden_snapshot_is_loaded(tmp_path: Path) -> None:
-    extract("snapshot.txt", tmp_path)
+async def test_the_golden_snapshot_is_loaded(golden: Path, tmp_path: Path) -> None:
+    extract(golden / "snapshot.txt", tmp_path)
     with (
         raft_storage(tmp_path) as (disk, runtime),
         closing(SnapshotStore.open(disk, runtime, cluster_id="example")) as store,
@@ -250,8 +250,8 @@ def test_a_backup_is_written_as_before() -> None:
     assert_matches_golden("backup.txt", archive_bytes({"backup": backup}))
 
 
-def test_the_golden_backup_is_loaded(tmp_path: Path) -> None:
-    extract("backup.txt", tmp_path)
+def test_the_golden_backup_is_loaded(golden: Path, tmp_path: Path) -> None:
+    extract(golden / "backup.txt", tmp_path)
     backup = snapshot_file.SnapshotFile(tmp_path / "backup")
     assert backup.description == BACKUP
     assert_has_sample_state(load(backup.state()))
@@ -267,8 +267,8 @@ def test_raft_messages_are_written_as_before() -> None:
     assert_matches_golden("raft_protocol.txt", archive_bytes({"stream": stream}))
 
 
-def test_the_golden_raft_messages_are_decoded() -> None:
-    stream = extract_bytes("raft_protocol.txt")["stream"]
+def test_the_golden_raft_messages_are_decoded(golden: Path) -> None:
+    stream = extract_bytes(golden / "raft_protocol.txt")["stream"]
     greeting, message = transport.FrameReader(transport.FRAME_BYTES_MAX).feed(stream)
     assert transport.decode_greeting(greeting) == RAFT_GREETING
     assert transport.decode_message(message) == RAFT_MESSAGE

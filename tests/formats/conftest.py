@@ -1,0 +1,12 @@
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+from golden_files import GOLDEN_DIRECTORY, RELEASED_DIRECTORIES
+
+
+@pytest.fixture(params=[GOLDEN_DIRECTORY, *RELEASED_DIRECTORIES], ids=lambda directory: directory.name)
+def golden(request: pytest.FixtureRequest) -> Path:
+    """Each directory of golden files in turn: those of this checkout, and those of every release."""
+    return request.param
