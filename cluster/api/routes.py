@@ -13,3 +13,5 @@ from state_machine.schema.operations import DECLARED_ROUTES
 
 ROUTES: Final = tuple(sorted(DECLARED_ROUTES, key=lambda route: (route.path, route.method)))
 BY_NAME: Final = {route.name: route for route in ROUTES}
+
+VERSION_HEADER: Final = "Trimaran-Version"  # The release of the client that sends a request.

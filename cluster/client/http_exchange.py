@@ -26,11 +26,13 @@ from cluster.api.certificates import DATE_ERRORS, CertificateError
 from cluster.api.logins import Login
 from cluster.api.positions import POSITION_HEADER
 from cluster.api.problems import ROLLED_BACK
+from cluster.api.routes import VERSION_HEADER
 from cluster.api.types import Problem
 from cluster.client.idempotency import update_clock_offset
 from cluster.client.latest_position import LatestPosition
 from cluster.client.trusted_ca import TrustedCa
 from state_machine.schema.operations import Access, Operation, Route
+from trimaran.version import __version__
 
 RESPONSE_BYTES_MAX = 64 << 20  # Far larger than any valid response, because lists are paginated.
 CONNECT_SECONDS = 5.0  # The connect timeout for downloads.
@@ -53,7 +55,7 @@ class Request:
         return self.route.method == "GET" or self.route.changes_nothing
 
     def headers(self, accept: str) -> dict[str, str]:
-        headers = {"Accept": f"{accept}, application/problem+json"}
+        headers = {"Accept": f"{accept}, application/problem+json", VERSION_HEADER: __version__}
         if self.body is not None:
             headers["Content-Type"] = "application/json"
         if self.idempotency_key:

@@ -65,13 +65,14 @@ from cluster.service.rate_limits import (
     creator_quota,
     resolve_quota_owner,
 )
-from cluster.service.request import Request, check_request_id
+from cluster.service.request import Request, check_request_id, client_version
 from cluster.service.service import Service
 from state_machine.commands import Command
 from state_machine.errors import RuleError
 from state_machine.outcomes import RuleRejection
 from state_machine.schema.operations import BODY_BYTES_MAX, Access, Route
 from trimaran.formatting import format_count
+from trimaran.version import is_later
 
 log = logging.getLogger("cluster.http")
 
@@ -92,7 +93,12 @@ _CLIENT_CLOSED_REQUEST = 499  # The nginx status for a client that disconnected.
 # Patterns that parse the messages of msgspec's ValidationError, which has no structured fields.
 _FIELD_PATH = re.compile(r"`\$\.?([^`]*)`$")
 _FIELD_NAME = re.compile(r"field `([^`]+)`")
+_UNKNOWN_FIELD = "Object contains unknown field"
 _LENGTH = re.compile(r"Expected 'str' of length (<=|>=) (\d+)")
+
+
+class _UnknownFieldError(ProblemError):
+    """A request body has a field that this release does not know. Ignoring it could drop a restriction."""
 
 
 def build_routers() -> dict[int, dict[str, web.UrlDispatcher]]:
@@ -159,7 +165,7 @@ class Dispatcher:
             request = Request(http_request, route, params)
             response = await self._serve(request, connection_owner)
         except ProblemError as problem:
-            response = self._problem(problem)
+            response = self._problem(self._for_client(problem, http_request))
             response.headers.update(self._position_header(request))
         except ConnectionError:
             log.debug("the client disconnected before the response: %s", route_name)
@@ -413,6 +419,18 @@ class Dispatcher:
             document["revision"] = result.revision
         return orjson.dumps(document)
 
+    def _for_client(self, problem: ProblemError, http_request: web.BaseRequest) -> ProblemError:
+        """Return the problem to send. A later release's unknown request is no mistake, and another node may know it."""
+        version, own_version = client_version(http_request), self._service.settings.version
+        is_unknown = problem.kind in (kinds.NO_SUCH_ROUTE, kinds.METHOD_NOT_ALLOWED)
+        if (is_unknown or isinstance(problem, _UnknownFieldError)) and is_later(version, own_version):
+            return ProblemError(
+                kinds.UNSUPPORTED,
+                f"This needs newer trackers, but the tracker runs Trimaran {own_version}. Nothing was done.",
+                hint=f"Ask an operator to upgrade the trackers to {version}.",
+            )
+        return problem
+
     def _problem(self, problem: ProblemError) -> web.Response:
         headers = dict(_HEADERS)
         if problem.retry_after_seconds is not None:
@@ -502,4 +520,5 @@ def _invalid(error: msgspec.ValidationError) -> ProblemError:
         bound = "at most" if comparison == "<=" else "at least"
         fault = f"{bound} {format_count(int(count), 'character')}"
     detail = f"{field}: {fault}." if field else f"The request body is invalid: {fault}."
-    return ProblemError(kinds.INVALID, detail, field=field or "body")
+    error_type = _UnknownFieldError if message.startswith(_UNKNOWN_FIELD) else ProblemError
+    return error_type(kinds.INVALID, detail, field=field or "body")

@@ -20,12 +20,14 @@ from msgspec.structs import asdict
 from cluster.api import problems as kinds
 from cluster.api.logins import LoginClaims
 from cluster.api.network.acceptor import client_network
+from cluster.api.routes import VERSION_HEADER
 from cluster.service.authority import Operator
 from cluster.service.problems import ProblemError
 from state_machine.commands import AnyCommand
 from state_machine.limits import REQUEST_ID_AHEAD_MS_MAX
 from state_machine.schema.names import uuid7_ms
 from state_machine.schema.operations import Route
+from trimaran.version import SILENT_VERSION, release_of
 
 # The fields of commands that come from the node's clock and settings, and so differ between retries.
 _TIME_FIELDS = frozenset({"at_ms", "expires_ms", "stale_after_ms", "token_expiry_ms"})
@@ -83,6 +85,11 @@ class Request:
     def device(self) -> str:
         """The per-device rate limit key: like `caller`, but each peer of an access key is counted separately."""
         return f"{self.user}/{self.login.peer_id}" if self.is_access_key else self.caller
+
+
+def client_version(http_request: web.BaseRequest) -> str:
+    """Return the release that a request's sender claims to run."""
+    return release_of(http_request.headers.get(VERSION_HEADER, "")) or SILENT_VERSION
 
 
 def request_hash(command: AnyCommand) -> bytes:

@@ -61,6 +61,10 @@ start with `position`. A client may send the latest value in the same header. If
 [begin an era](../decisions/tracker-rollback.md) or respond with `rolled-back`. The second number in the value is the lowest stamp
 of a new version.
 
+**Versions.** Trimaran sends its release in a `Trimaran-Version` header, and a request without one counts as 1.0. Unknown
+headers and query parameters are ignored. An unknown path, method or field of a body is an error, which is `unsupported` if the
+header names a later release than the node's. Later releases may add fields and events to responses.
+
 **Lists** are [paginated](#page), with at most 2,000 rows and about 1 MiB per page. While `next` is not empty, send it as `cursor`
 to any node. The pages are not a snapshot, but include every row that existed throughout. To keep a list current, watch from the
 revision of its first page.

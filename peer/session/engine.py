@@ -365,8 +365,11 @@ class Engine:
         best: dict[str, NetworkPath] = {}
         for peer_id, path in sorted(paths, key=lambda item: list(NetworkPath).index(item[1])):
             best.setdefault(peer_id, path)
+        versions = self.connections.peer_versions()
         return [
-            ConnectedPeer(peer_id=peer_id, user=users.get(peer_id, ""), path=path)
+            ConnectedPeer(
+                peer_id=peer_id, user=users.get(peer_id, ""), path=path, version=versions.get(peer_id) or None
+            )
             for peer_id, path in best.items()
         ]
 

@@ -19,6 +19,7 @@ from cluster.api.tasks import TaskSet
 from cluster.api.tokens import Claims
 from peer.bitfield import PieceSet
 from peer.swarm.messages import Hello
+from trimaran.version import release_of
 
 FRAMES_WAITING_MAX: Final = 512
 CLOSE_SECONDS: Final = 1.0
@@ -44,6 +45,7 @@ class SwarmConnection:
         self.user = claims.user
         self.claims = claims
         self.addresses = tuple(hello.addresses)
+        self.version = release_of(hello.version)  # The remote peer's release, or "" if that is malformed.
         self.have = have
         self.announced: PieceSet = 0  # The local pieces that were announced to the remote peer.
         self.is_outgoing = is_outgoing  # This peer opened the connection.

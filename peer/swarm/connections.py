@@ -53,6 +53,7 @@ from peer.swarm.messages import (
 from peer.swarm.peer_exchange import PeerExchange
 from peer.swarm.swarm import Swarm, Swarms
 from trimaran.reports import NetworkPath
+from trimaran.version import __version__
 
 log = logging.getLogger("trimaran.peer.swarm")
 
@@ -126,6 +127,14 @@ class SwarmConnections:
     def _connected_swarms(self) -> list[Swarm]:
         """Return the swarms with connections, except removed swarms, whose connections are already closing."""
         return [swarm for swarm in self._active_swarms if self.swarms.get(swarm.key) is swarm]
+
+    def peer_versions(self) -> dict[str, str]:
+        """Return the release of each peer that has a control connection now, by peer id."""
+        return {
+            peer_id: connection.version
+            for swarm in self._connected_swarms()
+            for peer_id, connection in swarm.connections.items()
+        }
 
     # --- Outgoing connections ---
 
@@ -244,7 +253,8 @@ class SwarmConnections:
         try:
             announced = swarm.have
             bitmap = to_wire(announced, swarm.pieces)
-            await socket.send_bytes(encode(Hello(self.peer_id, token, list(self.addresses()), bitmap)))
+            own_hello = Hello(self.peer_id, token, list(self.addresses()), bitmap, __version__)
+            await socket.send_bytes(encode(own_hello))
             async with asyncio.timeout(HELLO_SECONDS):
                 hello = await _receive_hello(socket)
             claims, have = self._check_hello(swarm, hello, peer_id)
@@ -311,7 +321,8 @@ class SwarmConnections:
         peer_id = connection.peer_id
         try:
             async for data in connection.received_frames():
-                self._handle(swarm, connection, decode(data))
+                if (frame := decode(data)) is not None:
+                    self._handle(swarm, connection, frame)
         except (FrameError, RequestRejectedError, ConnectionError):
             pass
         except FloodError:

@@ -2,12 +2,14 @@
 
 A frame is a msgpack array whose first element is its tag, so the order of its fields is part of the protocol. The
 type annotations also limit the size of each field, and a peer closes the connection on a frame that violates them.
+
+A later release may add types of frames, fields at the end of a frame, and fields of a request body. A peer skips them.
 """
 
 from __future__ import annotations
 
 import re
-from typing import Annotated, Final, TypeAlias
+from typing import Annotated, Final, TypeAlias, get_args
 
 import msgspec
 from msgspec import Meta, Struct
@@ -16,7 +18,7 @@ from cluster.api.decoding import DECODE_ERRORS
 from cluster.api.types import PeerId
 from peer.bitfield import PieceSet, from_wire, mask_from_indices, mask_indices, to_wire
 from state_machine import limits
-from state_machine.schema.operations import Body
+from trimaran.version import SILENT_VERSION
 
 PEX_PEERS_MAX: Final = 64
 INDICES_MAX: Final = 4096
@@ -43,6 +45,7 @@ class Hello(Struct, frozen=True, tag="hello", array_like=True):
     token: Annotated[str, Meta(max_length=2048)]
     addresses: _Addresses
     have: bytes
+    version: Annotated[str, Meta(max_length=64)] = SILENT_VERSION  # The sender's release.
 
 
 class HaveFrame(Struct, frozen=True, tag="have", array_like=True):
@@ -76,6 +79,13 @@ class GoneFrame(Struct, frozen=True, tag="gone", array_like=True):
 
 Frame: TypeAlias = Hello | HaveFrame | PexFrame | TokenFrame | GoneFrame
 
+
+class _FrameHeader(Struct, array_like=True):
+    tag: str
+
+
+_KNOWN_TAGS: Final = frozenset(frame.__struct_config__.tag for frame in get_args(Frame))
+_header_decoder = msgspec.msgpack.Decoder(_FrameHeader)
 _decoder = msgspec.msgpack.Decoder(Frame)
 
 
@@ -87,9 +97,11 @@ def encode(frame: Frame) -> bytes:
     return msgspec.msgpack.encode(frame)
 
 
-def decode(data: bytes) -> Frame:
-    """Decode and check a frame. Raises FrameError."""
+def decode(data: bytes) -> Frame | None:
+    """Decode and check a frame. Return None for a type that this release does not know. Raises FrameError."""
     try:
+        if _header_decoder.decode(data).tag not in _KNOWN_TAGS:
+            return None
         frame: Frame = _decoder.decode(data)
         return frame
     except DECODE_ERRORS as error:
@@ -124,7 +136,7 @@ _Count = Annotated[int, Meta(ge=0, le=limits.FILE_SIZE_BYTES_MAX)]
 Range: TypeAlias = tuple[_Count, _Count]
 
 
-class PieceBody(Body):
+class PieceBody(Struct, frozen=True):
     """The body of `POST .../pieces/INDEX`. With `ranges`, only the chunks that start in them are requested.
 
     `compress` is True if bandwidth is the bottleneck, False to forbid compression, and None to let the sender
@@ -135,7 +147,7 @@ class PieceBody(Body):
     compress: bool | None = None
 
 
-class NextBody(Body):
+class NextBody(Struct, frozen=True):
     """The body of `POST .../next`, which lets the sender choose a piece from the bitfield `want`.
 
     `in_part` is the bitfield of pieces that are only partly needed. If the sender chooses one of those, it
@@ -147,7 +159,7 @@ class NextBody(Body):
     compress: bool | None = None
 
 
-class PagesBody(Body):
+class PagesBody(Struct, frozen=True):
     """The body of `POST .../pages`. `pages` holds indexes into the page hashes of the manifest's root.
 
     The response is a msgpack array with all of these pages, each compressed.
@@ -156,7 +168,7 @@ class PagesBody(Body):
     pages: Annotated[list[_Count], Meta(min_length=1, max_length=PAGES_MAX)]
 
 
-class ListsBody(Body):
+class ListsBody(Struct, frozen=True):
     """The body of `POST .../lists`. `files` holds file numbers in the manifest.
 
     The response is a msgpack array with the chunk lists of a prefix of `files`. An entry is empty if the peer

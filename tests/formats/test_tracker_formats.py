@@ -29,6 +29,7 @@ from cluster.raft.storage.snapshot_store import SnapshotStore
 from cluster.raft.transport import codec as transport
 from state_machine import codec
 from state_machine import commands as c
+from state_machine.cluster_version import CLUSTER_VERSION_1_1
 from state_machine.machine import StateMachine
 from state_machine.outcomes import Applied, Outcome
 from state_machine.state.idempotency_cache import CachedOutcome
@@ -272,3 +273,11 @@ def test_the_golden_raft_messages_are_decoded(golden: Path) -> None:
     greeting, message = transport.FrameReader(transport.FRAME_BYTES_MAX).feed(stream)
     assert transport.decode_greeting(greeting) == RAFT_GREETING
     assert transport.decode_message(message) == RAFT_MESSAGE
+
+
+def test_a_peers_release_is_stored_only_once_every_node_would_store_it() -> None:
+    announcement = c.Announcement(peer_id=PEER_ID, user="ana", addresses=(), updates=(), release="1.1.0")
+    announce = codec.encode(c.AnnouncePeers(announcements=(announcement,), at_ms=AT_MS + 6))
+    assert replay([*sample_commands(), announce]).state.peers.get(PEER_ID).release == ""
+    upgrade = codec.encode(c.RaiseClusterVersion(CLUSTER_VERSION_1_1))
+    assert replay([*sample_commands(), upgrade, announce]).state.peers.get(PEER_ID).release == "1.1.0"

@@ -8,6 +8,7 @@ from __future__ import annotations
 from typing import Literal
 
 from trimaran.structs import FrozenStruct
+from trimaran.version import SILENT_VERSION
 
 from .common import JoinRole, NetworkPath, Role
 from .files import (
@@ -42,6 +43,8 @@ class OwnDevice(FrozenStruct):
     added_through: str | None = None  # The name of a removed device that added this one.
     node_ids: list[str] = []  # The trackers whose data the device has. It then has the CA's private key.
     is_removed: bool = False  # The device is listed, to operators, only because it still has that key.
+    # The release that the device last ran. None if it has not been online since all trackers run 1.1 or later.
+    version: str | None = None
 
 
 class LostDevice(FrozenStruct):
@@ -115,6 +118,7 @@ class ConnectedPeer(FrozenStruct):
     peer_id: str
     user: str  # Empty if it is unknown.
     path: NetworkPath
+    version: str | None = None  # The release that the device runs. None if it has not said so yet.
 
 
 class NetworkStep(FrozenStruct):
@@ -171,6 +175,7 @@ class Status(FrozenStruct):
     own_tracker: str = ""  # Describes whether members can reach this home's tracker.
     synced_folders: list[SyncFolder] = []  # The synced folders, with their failed hooks and skipped shares.
     daemon_problems: list[str] = []  # Describes the parts of the daemon that are failing or stalled now.
+    version: str = SILENT_VERSION  # The release that the daemon runs, which may be later than the client's.
 
 
 class StartResult(FrozenStruct):

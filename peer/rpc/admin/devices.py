@@ -16,18 +16,22 @@ from trimaran.errors import NotFoundError
 from trimaran.hints import command_line
 from trimaran.home import has_tracker
 from trimaran.rpc.devices import Devices
+from trimaran.version import __version__
 
 
 @handles(Devices.list)
 async def list_devices(host: Host, user: str) -> list[t.OwnPeerView]:
     is_own = user == signed_in_user(host.options.home_folder)
     if not user or (is_own and not has_tracker(host.options.home_folder)):
-        return (await host.read(t.ListPeers())).peers
-    # Only an operator sees the removed devices that still have the CA's key.
-    own_id = (await host.engine()).peer_id if is_own else None
-    async with home_operator(host.options) as operator:
-        peers = (await operator.export_user(user)).peers
-    return [replace(peer, current=peer.peer_id == own_id) for peer in peers]
+        peers = (await host.read(t.ListPeers())).peers
+    else:
+        # Only an operator sees the removed devices that still have the CA's key.
+        own_id = (await host.engine()).peer_id if is_own else None
+        async with home_operator(host.options) as operator:
+            exported = (await operator.export_user(user)).peers
+        peers = [replace(peer, current=peer.peer_id == own_id) for peer in exported]
+    # The trackers learn the version only from an announcement, and only once all of them run 1.1 or later.
+    return [replace(peer, version=__version__) if peer.current else peer for peer in peers]
 
 
 def find_device(devices: list[t.OwnPeerView], typed: str, hint: str) -> t.OwnPeerView:

@@ -157,6 +157,7 @@ export function Devices({ me }) {
         name + (names.has(device.copy_of) ? ` (copy of ${names.get(device.copy_of)})` : ""),
         formatTime(device.since),
         deviceStatus(device),
+        device.version || "Unknown",
         addedBy || "",
       ],
       items: [
@@ -173,7 +174,7 @@ export function Devices({ me }) {
       ],
     };
   });
-  return html`<div class="card"><${List} title="Your devices" columns=${["Name", "Added", "Status", "Invited from"]} rows=${rows}
+  return html`<div class="card"><${List} title="Your devices" columns=${["Name", "Added", "Status", "Version", "Invited from"]} rows=${rows}
     error=${error} outcome=${outcome} button=${html`<button onClick=${() => setAdding(true)}>Add a device</button>`}/>
     ${isAdding && html`<${AddDeviceDialog} me=${me} onClose=${() => setAdding(false)}/>`}</div>`;
 }

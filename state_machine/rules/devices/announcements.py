@@ -19,6 +19,7 @@ from msgspec import Struct, field
 from msgspec.structs import replace
 
 from state_machine import limits
+from state_machine.cluster_version import CLUSTER_VERSION_1_1
 from state_machine.commands import Announcement, AnnouncePeers, SwarmUpdate
 from state_machine.draft import Draft, WorkBudget
 from state_machine.outcomes import AnnounceResult, DroppedUpdate, DropReason
@@ -77,6 +78,9 @@ def plan_announcement(state: State, announcement: Announcement) -> tuple[Announc
         has_full_list = False
     machine = announcement.machine or peer.machine
     changed = replace(peer, addresses=addresses, has_full_announcement=has_full_list, machine=machine)
+    # A node of release 1.0 ignores the field, so storing it any earlier would make the states differ.
+    if announcement.release and state.cluster_version >= CLUSTER_VERSION_1_1:
+        changed = replace(changed, release=announcement.release)
     if changed != peer:
         plan.peer = changed
     dropped: list[DroppedUpdate] = []

@@ -25,6 +25,7 @@ from testkit.logins import make_login, peer_id, peer_of
 from testkit.tls import login_tls
 from testkit.trackers.in_memory import PASSWORD, Reply, Trackers, file_body, running
 from testkit.waiting import until
+from trimaran import __version__
 
 
 @pytest.fixture
@@ -429,3 +430,21 @@ def test_no_pattern_of_the_api_has_a_dollar_sign() -> None:
     patterns = re.findall(r"pattern='([^']*)'", repr(msgspec.inspect.multi_type_info(types)))
     assert patterns
     assert {pattern for pattern in patterns if "$" in pattern} == set()
+
+
+@pytest.mark.parametrize(("version", "is_later"), [("99.0.0", True), (__version__, False), ("", False)])
+async def test_an_unknown_request_of_a_later_release_asks_for_newer_trackers(
+    trackers: Trackers, version: str, is_later: bool
+) -> None:
+    async def code(method: str, path: str, body: object = None) -> str:
+        headers = {"Trimaran-Version": version}
+        return (await trackers.call(method, path, body=body, login=trackers.anna, headers=headers)).code
+
+    codes = [
+        await code("POST", GROUPS, {"name": "ships", "colour": "red"}),
+        await code("GET", "/v1/colours"),
+        await code("PATCH", GROUPS),
+    ]
+    assert codes == (["unsupported"] * 3 if is_later else ["invalid", "no-such-route", "method-not-allowed"])
+    assert await code("POST", GROUPS, {"name": 5}) == "invalid"
+    assert (await trackers.call("GET", f"{GROUPS}?colour=red", login=trackers.anna)).status == 200

@@ -9,6 +9,7 @@ from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
 import aiohttp
+import msgspec
 import pytest
 from aiohttp import web
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
@@ -22,6 +23,7 @@ from testkit.peers.devices import Devices
 from testkit.peers.raw_member import raw_member
 from testkit.tls import peer_client_tls
 from testkit.waiting import until
+from trimaran import __version__
 
 FRAME = 64 << 10
 CLAIMS = Claims(user="ana", peer_id="p" * 20, group="crew", epoch=1, issued_at_ms=0, expires_at_ms=1)
@@ -233,3 +235,29 @@ async def test_other_work_runs_between_buffered_frames() -> None:
             asyncio.get_running_loop().call_soon(has_run.set)
             await anext(frames)
             assert has_run.is_set()
+
+
+async def test_what_a_later_release_adds_is_skipped(devices: Devices, tmp_path: Path) -> None:
+    source = tmp_path / "hull.bin"
+    source.write_bytes(os.urandom(100_000))
+    ada = await devices.add("ada")
+    manifest_id = (await ada.share(source, "boats")).manifest_id
+    await devices.register("nia")
+    nia = await raw_member(devices, "nia")
+    url, headers = f"https://{ada.address}/v2/swarms/{manifest_id}", {"Authorization": f"Bearer {nia.token}"}
+    async with aiohttp.ClientSession() as session:
+        connection = await session.ws_connect(f"{url}/link", headers=headers, ssl=nia.tls, autoping=False)
+        hello = ["hello", nia.peer_id, nia.token, [], b"\0", "7.1.0\x1b[2J", "a new field"]
+        await connection.send_bytes(msgspec.msgpack.encode(hello))
+        assert msgspec.msgpack.decode(await connection.receive_bytes())[5] == __version__
+        await connection.send_bytes(msgspec.msgpack.encode(["a new frame", {"with": "fields"}]))
+        await connection.ping(b"still open")
+        while (message := await connection.receive()).type is aiohttp.WSMsgType.BINARY:
+            pass
+        assert message.data == b"still open"
+        status = await ada.call(lambda client: client.status())
+        assert [(peer.user, peer.version) for peer in status.peers] == [("nia", "7.1.0")]
+
+        body = msgspec.msgpack.encode({"compress": False, "a new field": 1})
+        async with session.post(f"{url}/pieces/0", data=body, headers=headers, ssl=nia.tls) as response:
+            assert (await response.read()).startswith(source.read_bytes())

@@ -21,6 +21,8 @@ app = App(name="device", help="List and remove the devices on which you are logg
 def list_devices(*, common: CommonOptions = DEFAULTS) -> None:
     """List your devices. Each home in which you have logged in counts as one.
 
+    A device's version is unknown until it has been online while all trackers run release 1.1 or later.
+
     For example:
 
         trimaran device list
@@ -35,12 +37,10 @@ def list_devices(*, common: CommonOptions = DEFAULTS) -> None:
         state = "online" if device.running else "offline"
         if device.current:
             state = "this device"
-        rows.append(
-            (name, format_time(device.since), state, _origin(device, names), ", ".join(device.addresses))
-        )
-    common.output.result_table(
-        devices, ("DEVICE", "SINCE", "STATE", "ADDED BY", "ADDRESSES"), rows, empty="You have no devices."
-    )
+        since, addresses = format_time(device.since), ", ".join(device.addresses)
+        rows.append((name, since, state, _origin(device, names), device.version or "unknown", addresses))
+    columns = ("DEVICE", "SINCE", "STATE", "ADDED BY", "VERSION", "ADDRESSES")
+    common.output.result_table(devices, columns, rows, empty="You have no devices.")
 
 
 @app.command
