@@ -13,11 +13,11 @@ PYTEST := $(BIN)/python -m pytest -n $(JOBS)
 # Tests start thousands of Python processes. With this variable set, each would recompile the product.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help setup lock demo lint lint-web docs test test-tools test-slow test-long test-wheel test-deploy test-all chaos campaign bench clean
+.PHONY: help setup lock demo lint lint-web docs test test-tools test-slow test-long test-upgrade test-wheel test-deploy test-all chaos campaign bench clean
 .NOTPARALLEL:
 
 help: ## List the targets.
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-11s %s\n", $$1, $$2 }' Makefile
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-12s %s\n", $$1, $$2 }' Makefile
 
 setup: $(VENV)/.installed ## Create .venv from the locked dependencies. The other targets do this when needed.
 
@@ -53,6 +53,9 @@ test-slow: test-tools ## Run the remaining tests. Some need root, npm or Chromiu
 
 test-long: test-tools ## Run the tests that are too expensive for CI. Some need root and other programs.
 	$(PYTEST) -m long $(ARGS)
+
+test-upgrade: setup ## Upgrade a team from each release, and check the stored formats and protocols (needs the full Git history).
+	$(PYTEST) tests/upgrade tests/formats $(ARGS)
 
 test-wheel: setup ## Run the wheel with the newest and the oldest dependencies. PYTHONS="python3.12 python3.14" tests others.
 	$(BIN)/python -m testkit.wheel_smoke_test $(PYTHONS)

@@ -11,10 +11,10 @@ from pathlib import Path
 from testkit.processes import ROOT
 
 
-def install_wheel(folder: Path) -> Path:
+def install_wheel(folder: Path, source: Path = ROOT) -> Path:
     """Return the new environment's Python. It reuses this environment's dependencies, so nothing is downloaded."""
     subprocess.run(
-        [sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", folder], cwd=ROOT, check=True
+        [sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", folder], cwd=source, check=True
     )
     venv.create(folder / "venv", symlinks=True)
     python = folder / "venv/bin/python"

@@ -23,6 +23,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+          fetch-depth: 0 # The upgrade tests build earlier releases.
       - uses: mamba-org/setup-micromamba@v2
       - run: .ci/run-long
 

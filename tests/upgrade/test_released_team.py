@@ -1,0 +1,62 @@
+"""A team that runs a real earlier release upgrades to this checkout, one process at a time."""
+
+from __future__ import annotations
+
+import io
+import tarfile
+from pathlib import Path
+
+import pytest
+
+from state_machine.cluster_version import CLUSTER_VERSION_MAX
+from testkit.processes import ROOT, kill_daemon
+from testkit.upgrades.releases import RELEASED_COMMITS, Installation, read_released
+from testkit.upgrades.team import Member, running_team, upgrade_team, wait_for
+from trimaran import __version__
+
+pytestmark = pytest.mark.timeout(1200)
+
+
+# In these two cases, each kind of process talks to each kind of the other release.
+@pytest.mark.ci_cases("1.0.0-servers-peers first", "1.0.0-laptop-trackers first")
+@pytest.mark.parametrize("trackers_first", [True, False], ids=["trackers first", "peers first"])
+@pytest.mark.parametrize("has_servers", [True, False], ids=["servers", "laptop"])
+def test_the_team_works_in_every_mixed_state(
+    tmp_path: Path, released: Installation, current: Installation, has_servers: bool, trackers_first: bool
+) -> None:
+    with running_team(tmp_path, released, has_servers=has_servers) as team:
+        upgrade_team(team, current, trackers_first=trackers_first)
+        if has_servers:
+            status = wait_for(
+                "the new cluster version",
+                team.wait_for_servers,
+                lambda status: status["cluster_version"] == CLUSTER_VERSION_MAX,
+            )
+            assert [node["version"] for node in status["nodes"]] == [__version__] * 3
+
+        # A device that still has the earlier release can join afterwards, and the others see its version.
+        desktop = Member(tmp_path / "desktop", released)
+        try:
+            desktop.answer("join", TRIMARAN_INVITE=team.ben.answer("invite", "create", "--device")["link"])
+            desktop.answer("get", "crew/model.bin")
+            assert (desktop.directory / "model.bin").read_bytes() == team.model.read_bytes()
+            devices = team.ben.answer("device", "list")
+            (other,) = [device["version"] for device in devices if not device["current"]]
+            assert released.version.startswith(other)
+            wait_for(
+                "the versions of Ben's devices",
+                lambda: {
+                    peer["version"] for peer in team.ana.answer("status")["peers"] if peer["user"] == "ben"
+                },
+                lambda versions: other in versions,
+            )
+        finally:
+            kill_daemon(desktop.home)
+
+
+@pytest.mark.parametrize("release", RELEASED_COMMITS)
+def test_the_released_golden_files_are_those_of_the_release(release: str) -> None:
+    with tarfile.open(fileobj=io.BytesIO(read_released(release, "tests/formats/golden"))) as archive:
+        for entry in filter(tarfile.TarInfo.isfile, archive):
+            kept = ROOT / "tests/formats/released" / release / Path(entry.name).name
+            assert kept.read_bytes() == archive.extractfile(entry).read(), kept
