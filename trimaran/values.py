@@ -128,6 +128,12 @@ def parse_compression(text: str) -> str:
     return text
 
 
+def parse_log_level(text: str) -> str:
+    if text not in ("warning", "info", "debug"):
+        raise usage_error(f"“{text}” is not a log level.", "Write warning, info or debug.")
+    return text
+
+
 def strip_scheme(path: object) -> str:
     """Return a path in a group without `trimaran://` and leading slashes, which is the form that the daemon accepts.
 

@@ -33,6 +33,7 @@ def execute_again(options: HomeOptions) -> None:
     if restarted_at is not None and time.monotonic() - float(restarted_at) < RESTART_INTERVAL_SECONDS:
         return
     log.error("the daemon restarts itself, because a part of it does not stop")
+    logging.shutdown()
     # The entry point reads its options from standard input. They are far smaller than a pipe's buffer.
     reader, writer = os.pipe()
     os.write(writer, msgspec.json.encode(options))
@@ -81,5 +82,6 @@ def _exit_now(message: str) -> None:
     try:
         log.error("%s", message)
         print(f"error: {message}", file=sys.stderr, flush=True)
+        logging.shutdown()
     finally:
         os._exit(Exit.UNEXPECTED)

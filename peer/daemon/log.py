@@ -1,5 +1,8 @@
 """Logging set-up for the daemon and the CLI: a rotating file, `HOME/peer.log`. Trackers log to stderr instead.
 
+A command logs only warnings and errors. A daemon also logs what it changes and why, at the level INFO, which must
+stay silent while nothing changes. That includes an outage, so a retry is logged only at the level DEBUG.
+
 Every handler that writes output must use `SafeFormatter`, which redacts secrets.
 """
 
@@ -8,15 +11,19 @@ from __future__ import annotations
 import logging
 import logging.handlers
 import os
+import queue
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from io import TextIOWrapper
 from pathlib import Path
 
 from cluster.api.safe_logs import SafeFormatter
+from trimaran.home import DAEMON_LOG
+from trimaran.settings import HomeOptions
 
 FILE_BYTES_MAX = 4 << 20
 OLDER_FILES_MAX = 1
+RECORDS_WAITING_MAX = 10_000  # Further records are dropped while the log's disk is slow.
 _FORMAT = "%(asctime)s %(process)d %(levelname)s %(name)s: %(message)s"
 
 
@@ -29,9 +36,44 @@ class _PrivateFileHandler(logging.handlers.RotatingFileHandler):
         return stream
 
 
+class _QueueHandler(logging.handlers.QueueHandler):
+    queue: queue.Queue[logging.LogRecord]
+
+    def flush(self) -> None:
+        """Wait until the queued records are written. `logging.shutdown` calls this."""
+        self.queue.join()
+
+
+@contextmanager
+def logging_in_background() -> Iterator[None]:
+    """Write the log in a thread inside the block, so that a slow disk does not block the event loop.
+
+    Call `logging.shutdown` before the process ends inside the block.
+    """
+    root = logging.getLogger()
+    handlers, handler = root.handlers[:], _QueueHandler(queue.Queue(RECORDS_WAITING_MAX))
+    listener = logging.handlers.QueueListener(handler.queue, *handlers)
+    listener.start()
+    root.handlers[:] = [handler]
+    try:
+        yield
+    finally:
+        root.handlers[:] = handlers
+        handler.flush()
+        listener.stop()
+
+
+def apply_log_level(options: HomeOptions) -> None:
+    """Apply the setting `log_level` to Trimaran's own loggers. Blocks. Raises `UsageError`.
+
+    Libraries stay at WARNING, because their other messages may quote requests.
+    """
+    logging.getLogger("trimaran").setLevel(options.entries()["log_level"].parse().upper())
+
+
 @contextmanager
 def showing_log(name: str, show: Callable[[str], None]) -> Iterator[None]:
-    """Pass each line of the logger `name`, at level INFO and above, to `show` inside the block."""
+    """Pass each line of the logger `name` to `show` inside the block."""
 
     class Shown(logging.Handler):
         def emit(self, record: logging.LogRecord) -> None:
@@ -40,13 +82,11 @@ def showing_log(name: str, show: Callable[[str], None]) -> Iterator[None]:
 
     logger, handler = logging.getLogger(name), Shown()
     handler.setFormatter(SafeFormatter("%(asctime)s %(message)s"))
-    logger.setLevel(logging.INFO)
     logger.addHandler(handler)
     try:
         yield
     finally:
         logger.removeHandler(handler)
-        logger.setLevel(logging.NOTSET)
 
 
 def log_to_home(home: Path) -> None:
@@ -55,7 +95,7 @@ def log_to_home(home: Path) -> None:
     try:
         home.mkdir(mode=0o700, parents=True, exist_ok=True)
         handler = _PrivateFileHandler(
-            home / "peer.log",
+            home / DAEMON_LOG,
             maxBytes=FILE_BYTES_MAX,
             backupCount=OLDER_FILES_MAX,
             encoding="utf-8",

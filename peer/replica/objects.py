@@ -5,6 +5,7 @@ The index is rebuilt from the directory at startup, and takes about 400 bytes of
 
 from __future__ import annotations
 
+import logging
 import os
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
@@ -27,8 +28,11 @@ from peer.storage.staged_files import entries_by_hash
 from peer.storage.store import NO_RESOURCES, Store, open_regular_file
 from peer.storage.threads import OnRead
 from peer.storage.trash import Origin, Trash, location
+from trimaran.formatting import format_names
 
 READ_ONLY: Final = 0o444 & ~PROCESS_UMASK
+
+log = logging.getLogger("trimaran.peer.replica")
 
 
 class Trashed(NamedTuple):
@@ -266,13 +270,13 @@ class ObjectStore:
             for file in files:
                 Path(file.source).rename(share.directory.lost_and_found / file.content.hex())
         else:
-            self.move_to_trash(share, files, now)
+            self.move_to_trash(share, files, now, "no stored version has that content any longer")
         for file in files:
             self.drop(share, file.content)
         record.unevictable = unevictable - leaving.keys()
 
-    def move_to_trash(self, share: StoredShare, files: Iterable[Trashed], now: float) -> None:
-        """Move files to the trash of the replica's directory. They are not served from there."""
+    def move_to_trash(self, share: StoredShare, files: Iterable[Trashed], now: float, reason: str) -> None:
+        """Move files to the trash of the replica's directory, and log the `reason`. They are not served from there."""
         origin, rows = Origin(self._group, share.id, share.record.name, self.folder), {}
         for file in files:
             with suppress(FileNotFoundError):
@@ -282,6 +286,8 @@ class ObjectStore:
                 )
         if rows:
             self._trash.add(self.folder, rows)
+            names = format_names([repr(row.path) for row in rows.values()], shown=10)
+            log.info("the replica in %s has moved %s to its trash, because %s", self.folder, names, reason)
 
     def delete(self, share: StoredShare) -> None:
         """Permanently delete a share. The record goes last, so that an interrupted deletion is repeated."""

@@ -103,7 +103,7 @@ def remove_outdated(
             elif not is_file(content):
                 # The file is only an extra hard link, and no other file will replace it.
                 full_path.unlink()
-    objects.move_to_trash(share, local_changes, now)
+    objects.move_to_trash(share, local_changes, now, "a replica keeps no local changes")
     for directory in reversed(directories):
         directory.rmdir()
     return up_to_date

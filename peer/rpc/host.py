@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import logging
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -19,6 +20,7 @@ from contextlib import asynccontextmanager, suppress
 from typing import Annotated, Any, Final, Self, TypeVar
 
 from msgspec import Meta
+from msgspec.structs import asdict
 
 from cluster.api.tasks import finish_even_if_cancelled
 from cluster.client.client import TrackerClient
@@ -37,11 +39,14 @@ from trimaran.daemon.routing import Clusters
 from trimaran.rpc.method import rpc_name
 from trimaran.settings import HomeOptions
 
+log = logging.getLogger("trimaran.peer")
+
 Count = Annotated[int, Meta(ge=0)]
 Seconds = Annotated[float, Meta(gt=0)]
 Port = Annotated[int, Meta(ge=0, le=65_535)]
 # The type of `on_data`. It waits while the client is slow to read.
 SendData = Callable[[bytes | memoryview], Awaitable[None]]
+
 R = TypeVar("R")
 Handler = TypeVar("Handler", bound=Callable[..., Awaitable[Any]])
 HANDLERS: Final[dict[str, Callable[..., Awaitable[Any]]]] = {}  # By RPC method name.
@@ -76,6 +81,9 @@ class Host(SessionEvents, ABC):
         self.watchdog = Watchdog(Timings().watchdog_seconds)  # The engine sets its own interval.
         self.needed_until = 0.0  # The daemon is not idle before this `time.monotonic()`.
         self.key_sign_in_lock = asyncio.Lock()  # Serializes logins with an access key.
+        self.on_reconfigured: Callable[[], None] = lambda: (
+            None
+        )  # Called in a thread after `options` have changed.
         self._opening = asyncio.Lock()
 
     async def __aenter__(self) -> Self:
@@ -147,6 +155,7 @@ class Host(SessionEvents, ABC):
             self.options = options
             with suppress(AttributeError):  # Clear the cached property, if it was computed.
                 del self.settings
+        await asyncio.to_thread(self.on_reconfigured)
 
     async def close(self) -> None:
         """Stop the engine and unlock the home. A later call to `session` opens the home again."""
@@ -177,9 +186,14 @@ class Host(SessionEvents, ABC):
         applies the write only once. The operation must therefore contain no secret.
         """
         async with self.account() as account:
-            return await account.write(
+            result = await account.write(
                 (repr(operation),), lambda key: account.trackers.with_idempotency_key(key).send(operation)
             )
+        path = operation.route.path.format_map(asdict(operation))
+        log.info(
+            "the trackers have applied a command of this device's user: %s %r", operation.route.name, path
+        )
+        return result
 
     @asynccontextmanager
     async def trackers(self) -> AsyncIterator[TrackerClient]:

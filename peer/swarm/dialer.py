@@ -198,9 +198,10 @@ class Dialer:
 
     def _remember(self, peer_id: str, peer: _Peer, route: Route) -> None:
         was_relayed = peer.route is not None and peer.route.path is NetworkPath.RELAYED
+        if peer.route is None or peer.route.path is not route.path:
+            log.info("the path to peer %s is %s: %s", peer_id, route.path, route)
         peer.route = route
         if was_relayed and route.path is not NetworkPath.RELAYED:
-            log.info("peer %s is no longer relayed: %s", peer_id, route)
             self.on_improved()
 
     def _relayed_routes(self) -> list[Route]:
@@ -291,7 +292,8 @@ class Dialer:
             )
         except ConnectionError as error:
             peer.failed_searches += 1
-            log.info("peer %s stays relayed: %s", call.endpoint.peer_id, error)
+            level = logging.INFO if peer.failed_searches == 1 else logging.DEBUG
+            log.log(level, "peer %s stays relayed: %s", call.endpoint.peer_id, error)
         else:
             peer.failed_searches = 0
             self._remember(call.endpoint.peer_id, peer, route)

@@ -21,6 +21,7 @@ from peer.storage.atomic import PROCESS_UMASK, Tree, rename_new
 from peer.storage.index import Index, Row, RowChanges, Signature
 from peer.storage.plan import FOLDER_ROW, has_same_content
 from peer.storage.update import DiskInspector
+from peer.sync.change_log import log_paths, subject_of
 from peer.sync.planning import next_version
 from peer.sync.planning.moves import Moves, destination_of, detect_moves
 from peer.sync.private_paths import ignores_of
@@ -105,7 +106,7 @@ def follow_remote_moves(
         },
     )
     outdated = {path: rows[path].signature for path in awaited if moves.get(path)}
-    followed, vacated, moved_rows = [], [], {}
+    followed, renames, vacated, moved_rows = [], [], [], {}
     with Tree(copy.folder) as sources, Tree(copy.folder) as targets:
         for path, signature in (outdated | dict(changed)).items():
             destination = destination_of(path, moves, conflict_label)
@@ -120,6 +121,7 @@ def follow_remote_moves(
                 rename_new(source, target)
                 sync_open_folder(target.folder)  # Without the file, its new row would be a deletion.
                 followed.append(destination)
+                renames.append(f"{path} -> {destination}")
                 if path in rows and destination in wanted:
                     moved_rows[destination] = rows[path]
                     vacated.append(path)
@@ -132,6 +134,7 @@ def follow_remote_moves(
                 with suppress(OSError):
                     emptied = sources.at(path)
                     os.rmdir(emptied.name, dir_fd=emptied.folder)
+    log_paths(subject_of(copy), "moved the local content of {} to follow a move by the group", renames)
     _save_ahead_of_base(live, moved_rows | dict.fromkeys(vacated))
     rows |= moved_rows
     return followed

@@ -42,6 +42,7 @@ from peer.sync.state.copies import LiveCopy, WorkingCopies
 from peer.tracker.agent import TrackerAgent
 from peer.tracker.group_view import GroupView, position_of
 from trimaran.errors import TrimaranError
+from trimaran.home import DAEMON_LOG
 from trimaran.protocol import daemon_stopped_error
 from trimaran.reports import State, SyncState
 
@@ -365,7 +366,7 @@ class Reconciler:
         except Exception as error:
             log.exception("a step of %s failed unexpectedly", copy.path)
             message = f"{copy.label}: unexpected error ({type(error).__name__})."
-            hint = f"The details are in {self._home.folder / 'peer.log'}. Downloaded data is kept."
+            hint = f"The details are in {self._home.folder / DAEMON_LOG}. Downloaded data is kept."
             self._step_failed(live, step, TrimaranError(message, code="unexpected", hint=hint))
         else:
             self._step_succeeded(live, step)
@@ -396,6 +397,8 @@ class Reconciler:
         is_new = previous is None or previous.status != status
         if status.state is SyncState.BLOCKED and is_new and not live.listeners:
             log.warning("%s: %s", copy.label, error.message)
+        elif previous is None or previous.status is None or previous.status.code != status.code:
+            log.info("%s: %s is %s: %s", copy.label, type(step).__name__, status.state, error.message)
         self._back_off(live, step, status, previous)
         # If another request has replaced this step's request, the outcome belongs to the new request.
         if isinstance(step, s.Get | s.Share) and (copy.request is step.request or not _is_open(copy.request)):

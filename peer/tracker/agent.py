@@ -190,6 +190,7 @@ class TrackerAgent:
     def _on_tracker_response(self) -> None:
         self._last_contact, self._last_contact_ms = time.monotonic(), self.clock.now_ms()
         if self.trackers_unreachable:
+            log.info("a tracker is reachable again")
             self.trackers_unreachable = self.is_outage_confirmed = False
             self.relay.retry_now()
             self._events.trackers_reachable()
@@ -222,6 +223,7 @@ class TrackerAgent:
             if time.monotonic() - self._last_contact <= SILENCE_SECONDS_MAX:
                 self.permissions.set_heard_at(self._watch.groups, self._last_contact_ms)
             elif not self.trackers_unreachable:
+                log.info("no tracker is reachable")
                 self.trackers_unreachable = True
                 self.permissions.setting.mark_changed()
                 self._events.trackers_unreachable()

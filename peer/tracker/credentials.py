@@ -224,7 +224,7 @@ class Credentials:
         try:
             await self.certify()
         except TrackerError as error:
-            log.info("no certificate yet: %s", error.message)
+            log.debug("no certificate yet: %s", error.message)
         except (OSError, CertificateError) as error:
             log.warning("the new certificate cannot be used: %s", error)
 

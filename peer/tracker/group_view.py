@@ -399,7 +399,7 @@ class GroupViews:
                         await self._fetch_history(view, share_id, events)
                 self._outage.clear()
             except TrackerError as error:
-                log.info("a history in group %s could not be listed: %s", view.key.name, error.message)
+                log.debug("a history in group %s could not be listed: %s", view.key.name, error.message)
                 if is_outage(error):
                     self._outage.set()
             except Exception:

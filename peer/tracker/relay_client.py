@@ -145,6 +145,6 @@ class RelayClient:
                         opened, f"TRIMARAN-RELAY {ticket}\n".encode()
                     )
         except (OSError, ValueError) as error:
-            log.info("a connection from the relay at %s failed: %r", tracker, error)
+            log.debug("a connection from the relay at %s failed: %r", tracker, error)
         else:
             self._events.relayed(opened, circuit)

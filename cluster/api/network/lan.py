@@ -66,7 +66,7 @@ async def find_nodes(key_fingerprints: Collection[str]) -> dict[str, list[str]]:
         async with AsyncZeroconf() as mdns:
             return dict(await asyncio.gather(*(find(mdns, key) for key in key_fingerprints)))
     except (OSError, RuntimeError, Error) as error:  # `RuntimeError` means that the device has no network.
-        log.info("the search in the local network failed: %s", error)
+        log.debug("the search in the local network failed: %s", error)
         return {}
 
 

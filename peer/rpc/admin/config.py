@@ -49,7 +49,7 @@ async def set_notifications(host: Host, enabled: bool) -> None:
 
 
 async def _change(host: Host, changes: dict[str, str]) -> None:
-    """Apply settings, and save them if that succeeds. Any setting but a rate limit restarts the engine."""
+    """Apply settings, and save them if that succeeds. Most settings restart the engine, but not the rate limits or the log level."""
     entries = {key: ConfigEntry(key, text or SETTINGS[key].default, "flag") for key, text in changes.items()}
     values = {key: SETTINGS[key].parse(entry.value) for key, entry in entries.items()}
     peer_addresses(changes.get("advertise", ""))  # Only validates.

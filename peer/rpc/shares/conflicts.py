@@ -1,6 +1,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
 from collections.abc import Callable
 from contextlib import AbstractContextManager
@@ -14,11 +15,14 @@ from peer.rpc.host import Host
 from peer.storage.atomic import Tree, rename_new
 from peer.storage.index import Signature
 from peer.storage.trash import Trash
+from peer.sync.change_log import subject_of
 from peer.sync.private_paths import ignores_of
 from peer.sync.state.copies import LiveCopy
 from state_machine.schema.timestamps import rfc3339
 from trimaran.errors import NotFoundError
 from trimaran.reports import SyncFolder
+
+log = logging.getLogger("trimaran.peer.sync")
 
 Keep = Literal["copy", "original", "both"]
 
@@ -91,14 +95,18 @@ async def resolve_conflict(host: Host, live: LiveCopy, path: str, keep: Keep) ->
                 trash.put(copy, tree, original)
             rename_new(tree.at(conflict_copy), tree.at(target))
 
-    await change_files(host, live, resolve)
+    await change_files(host, live, resolve, f"resolved the conflict {conflict_copy!r} by keeping {keep!r}")
 
 
-async def change_files(host: Host, live: LiveCopy, change: Callable[[Trash], None]) -> None:
-    """Run `change` in a thread while no sync step writes to the working copy, and then scan the working copy."""
+async def change_files(host: Host, live: LiveCopy, change: Callable[[Trash], None], action: str) -> None:
+    """Run `change` in a thread while no sync step writes to the working copy, and then scan the working copy.
+
+    `action` tells the log what the user has done.
+    """
     engine = await host.engine()
     async with live.lock:
         await asyncio.to_thread(change, engine.trash)
+    log.info("%s: the user has %s", subject_of(live.copy), action)
     await engine.sync.scanner.scan(live)
 
 

@@ -69,7 +69,7 @@ async def save_into(
             rename_new(source.at(spooled.name), tree.at(target, folder_mode=0o777 & ~PROCESS_UMASK))
 
     try:
-        await change_files(host, live, place)
+        await change_files(host, live, place, f"uploaded {target!r} in the web UI")
     finally:
         await asyncio.to_thread(spooled.unlink, missing_ok=True)
     return copy.folder / target
@@ -87,7 +87,7 @@ async def create_directory(host: Host, live: LiveCopy, path: str, *, exist_ok: b
         with Tree(Path(copy.path)) as tree:
             tree.at(f"{path}/.", folder_mode=0o777 & ~PROCESS_UMASK)
 
-    await change_files(host, live, create)
+    await change_files(host, live, create, f"created the directory {path!r} in the web UI")
 
 
 async def delete_file(host: Host, live: LiveCopy, path: str) -> None:
@@ -102,7 +102,7 @@ async def delete_file(host: Host, live: LiveCopy, path: str) -> None:
         with keeping_private(live, source), Tree(copy.folder) as tree:
             trash.put(copy, tree, source, row)
 
-    await change_files(host, live, delete)
+    await change_files(host, live, delete, f"deleted {source!r} in the web UI")
 
 
 async def move_path(host: Host, live: LiveCopy, path: str, new_path: str) -> None:
@@ -150,7 +150,7 @@ async def move_path(host: Host, live: LiveCopy, path: str, new_path: str) -> Non
         except FileExistsError:
             raise _exists_error(new_path) from None
 
-    await change_files(host, live, move)
+    await change_files(host, live, move, f"moved {source!r} to {target!r} in the web UI")
 
 
 async def _check_new_path(host: Host, copy: WorkingCopy, path: str) -> None:

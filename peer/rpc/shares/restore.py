@@ -8,6 +8,7 @@ entries (snapshots) in its home.
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Container, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from itertools import chain, pairwise
@@ -51,6 +52,8 @@ from trimaran.structs import convert_struct
 from trimaran.values import parse_path_in_group, parse_shared_name, split_version
 
 POLL_SECONDS: Final = 0.2
+
+log = logging.getLogger("trimaran.peer.sync")
 
 
 @handles(Client.rm)
@@ -383,6 +386,8 @@ async def _publish_edit(
             # If a tracker has restarted meanwhile, the version only needs a stamp of the new timeline.
             if error.code != "conflict" or lineage.stamp >= engine.agent.views.timeline(key):
                 raise
+    command = "`restore`" if is_restore else "`rm`"
+    log.info("published %s/%s@%d for %s: %r", head.group, head.name, published.version, command, message)
     await engine.offers.offer(key, published, stamped)
     await engine.offers.flush()
     return published

@@ -16,6 +16,7 @@ from peer.rpc.shares.files import show_file
 from peer.storage.ignores import is_rule_file
 from peer.storage.index import TrashRow
 from peer.storage.trash import ID_CHARS, Trash, location, may_hold_links
+from peer.sync.change_log import log_paths
 from state_machine import commands as c
 from state_machine.schema.timestamps import rfc3339
 from trimaran import reports as r
@@ -216,6 +217,9 @@ async def restore(host: Host, what: Path, to: Path | None) -> list[r.TrashEntry]
             code="target-exists",
             hint=f"Restore it into another folder: {command_line('trash restore', what.name if len(rows) == 1 else what, output='restored')}",
         )
+    await asyncio.to_thread(
+        log_paths, "the trash", "the user has restored {}", [entry.path for entry in restored]
+    )
     return sorted(restored + taken, key=lambda entry: entry.path)
 
 
@@ -232,7 +236,7 @@ async def _restore_entry(host: Host, row: TrashRow, folder: Path, path: str) -> 
         with keeping_private(live, path):
             trash.restore(row, folder, path)
 
-    await change_files(host, live, restore_rules)
+    await change_files(host, live, restore_rules, f"restored the ignore file {path!r}")
 
 
 @handles(declared.Trash.empty)

@@ -9,6 +9,7 @@ from peer.home.records import FolderConfig
 from peer.paths import path_in_share
 from peer.patterns import DEFAULT_IGNORES, Patterns
 from peer.storage.ignores import WITHHELD
+from peer.sync.change_log import log_paths, subject_of
 from peer.sync.commands.folders import Folders
 from peer.sync.private_paths import ignores_of
 from peer.sync.rewind import Rewinder
@@ -34,6 +35,8 @@ class Answers:
             copy, paths = live.copy, [path for path, issue in issues.items() if issue.code == kind]
             if not paths:
                 continue
+            event = f"the user has answered {answer!r} to the question {kind!r} about {{}}"
+            await asyncio.to_thread(log_paths, subject_of(copy), event, paths)
             if answer == "share":
                 # Releasing a directory does not allow the secrets in it, which the user has not seen.
                 await asyncio.to_thread(ignores_of(copy, folder).release, paths)

@@ -16,6 +16,7 @@ from peer.storage.store import Store
 from peer.storage.trash import Trash
 from peer.storage.update import DiskInspector, Updater
 from peer.sync import errors
+from peer.sync.change_log import log_paths, subject_of
 from peer.sync.private_paths import ignores_of
 from peer.sync.scan.scanner import Scanner
 from peer.sync.state import metadata, transitions
@@ -56,6 +57,12 @@ class Deselection:
                 )
                 with ignores_of(live.copy, folder).protecting(rows):
                     outcome = updater.apply_plan(plan, lambda _: False)
+            trashed = [entry.path for entry in outcome.trashed]
+            log_paths(
+                subject_of(live.copy),
+                "deleted {} on this device only, because the user deselected them",
+                trashed,
+            )
             live.commit(outcome.rows, transitions.recheck)
             for path, issue in outcome.issues.items():
                 raise ConflictError(f"{path}: {issue.message}", code=issue.code)

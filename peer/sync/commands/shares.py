@@ -253,6 +253,8 @@ class Shares:
         """Move a spooled file that will not be shared to the trash if it is unused, and say where it is."""
         if live.copy.base is None and not self._copies.others_within(live):
             with suppress(OSError, TrimaranError):
-                if (row := await self._renames.move_to_trash(live.copy)) is not None:
+                if (
+                    row := await self._renames.move_to_trash(live.copy, "this piped input will not be shared")
+                ) is not None:
                     return f"It is in the trash: {location(row)}"
         return f"It stays in {live.copy.path}."

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -31,8 +30,6 @@ from peer.sync.state import transitions
 from peer.sync.state.copies import LiveCopy, WorkingCopies
 from peer.tracker.group_view import position_of
 from state_machine.schema.lineage import Lineage, next_lineage
-
-log = logging.getLogger("trimaran.peer.sync")
 
 
 @dataclass(eq=False)
@@ -101,7 +98,6 @@ class ChangePublisher:
                 return
             await self._sender.record_version(live, version, manifest, updates, is_whole=head is None)
             self._capturer.capture_later(live.copy, written, version.version)
-            log.info("published %s@%d", live.copy.label, version.version)
         live.local.restart_timeouts(updates, time.monotonic())
         live.local.note_left_out(changes.keys() - updates.keys(), time.monotonic())
         await self._scanner.scan(live, live.local.forget_published(updates))

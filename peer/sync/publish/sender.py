@@ -7,6 +7,7 @@ the response is lost, the `Resend` and `Confirm` steps find out what happened.
 from __future__ import annotations
 
 import asyncio
+import logging
 import time
 from contextlib import suppress
 from dataclasses import dataclass
@@ -19,7 +20,7 @@ from cluster.api.tasks import finish_even_if_cancelled, finish_in_thread
 from cluster.client.errors import TrackerError
 from cluster.client.idempotency import new_idempotency_key
 from peer.errors import is_transient
-from peer.home.records import PendingPublish
+from peer.home.records import PendingPublish, WorkingCopy
 from peer.manifest import Manifest
 from peer.sharing.offers import Offers
 from peer.sharing.publish import publish_manifest
@@ -28,6 +29,7 @@ from peer.storage.plan import target_entries
 from peer.storage.staging import sync_new_files
 from peer.storage.store import Store
 from peer.sync import errors
+from peer.sync.change_log import log_publish, subject_of
 from peer.sync.planning import next_version
 from peer.sync.planning.situation import Confirm, Resend, Situation
 from peer.sync.publish.retention import Retention
@@ -39,6 +41,8 @@ from peer.sync.state.relocation import advance_marker
 from peer.tracker.agent import TrackerAgent
 from state_machine import limits
 from trimaran.errors import TrimaranError
+
+log = logging.getLogger("trimaran.peer.sync")
 
 # Operating systems write changed files to the disk within about half a minute. Younger files need an fsync.
 UNSYNCED_SECONDS: Final = 120.0
@@ -122,6 +126,7 @@ class VersionSender:
         live.apply(transitions.accept_publish, version)
 
         def save() -> None:
+            _log_version(copy, version, updates)
             # The trackers count this device as a copy, so its files must survive a power failure.
             sync_new_files(
                 copy.folder, (path for path, row in updates.items() if row and _may_be_unsynced(row))
@@ -270,6 +275,18 @@ class VersionSender:
                 return True  # It was renamed, and the next attempt uses the new name.
             return (head.version_id if head is not None else 0) != pending.parent_id
         return True
+
+
+def _log_version(copy: WorkingCopy, version: t.FileView, updates: RowChanges) -> None:
+    """Log why the pending version was published, and what it changes."""
+    pending = copy.pending
+    if pending is None or version.version_id == pending.parent_id:
+        return  # The head had this content already.
+    reason = "because of local changes" if pending.is_automatic else "for `share`"
+    if pending.is_merge:
+        reason = "to merge changes that the group's version lacked"
+    log.info("published %s@%d %s", copy.label, version.version, reason)
+    log_publish(subject_of(copy, f"@{version.version}"), updates, pending.carried)
 
 
 def _is_rejection(error: TrimaranError) -> bool:

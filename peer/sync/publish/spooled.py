@@ -45,7 +45,7 @@ class SpooledFiles:
                         warnings += await self._retire(live, other)
             target = await asyncio.to_thread(self._first_free_path, live)
             if str(target) != copy.path:
-                await self._renames.rename_on_disk(live, target.name)
+                await self._renames.rename_on_disk(live, target.name, "the piped input is shared now")
             live.apply(transitions.share_as, copy.name)
             await copies.save(live)
         except (OSError, TrimaranError) as error:
@@ -69,7 +69,7 @@ class SpooledFiles:
             return [f"{copy.path} stays at its version, because it is also shared as {others[0].label}."]
         if earlier.own_folder and copy.top != live.copy.name:
             return []
-        trashed = await self._renames.move_to_trash(copy)
+        trashed = await self._renames.move_to_trash(copy, "`share` has replaced it with piped input")
         # If the trashed file has the content that was just published, the trash does not need to keep it.
         row = await asyncio.to_thread(self._store.index.content_at, live.copy, live.copy.top)
         if trashed and row and (trashed.content, trashed.scope) == (row[0], ContentScope.GROUP):

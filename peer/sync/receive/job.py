@@ -13,7 +13,9 @@ from peer.home.records import FolderConfig, GetRequest, PathIssue, Selection, Wo
 from peer.paths import covering_path
 from peer.storage.index import Row, TrashRow
 from peer.storage.plan import Plan, Policy, TargetEntry
+from peer.sync.change_log import subject_of
 from peer.sync.state.copies import LiveCopy
+from trimaran.formatting import format_names
 
 # If more paths are outstanding, none are recorded, and the next plan covers the whole share.
 OUTSTANDING_MAX: Final = 1_000
@@ -66,7 +68,7 @@ class UpdateJob:
         self.was_resumed = bool(copy.staging)
         self.download: Download | None = None
         self.is_partial_get = self.request is not None and self.request.selection.has_patterns
-        self.changed_before = set(self.live.local.disk.changes) if self.policy is Policy.MIRROR else set()
+        self.log_subject = self._describe()
         base = copy.base
         self.was_whole = base is not None and base.manifest_id == self.version.manifest_id and copy.is_whole
         self.outdated_plans = 0
@@ -76,6 +78,19 @@ class UpdateJob:
     @property
     def copy(self) -> WorkingCopy:
         return self.live.copy
+
+    def _describe(self) -> str:
+        """Name the version and its authors for the log. Those include the authors of any skipped versions."""
+        base, version = self.copy.base, self.version
+        history = self.live.view.history(self.copy.share_id) or ()
+        skipped = (listed for listed in history if base and base.version < listed.version < version.version)
+        authors = format_names(sorted({listed.shared_by for listed in (*skipped, version)}))
+        since = (
+            f", after @{base.version}"
+            if base and base.version not in (version.version, version.version - 1)
+            else ""
+        )
+        return subject_of(self.copy, f"@{version.version} (by {authors}{since})")
 
     def may_reuse_unlisted(self, path: str) -> bool:
         """Whether the version may reuse the local file at a path, although its own versions have left the history.

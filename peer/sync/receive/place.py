@@ -26,6 +26,7 @@ from peer.storage.threads import FileThreads, OnRead
 from peer.storage.trash import Trash
 from peer.storage.update import Outcome, Updater
 from peer.sync import errors
+from peer.sync.change_log import log_update
 from peer.sync.private_paths import ignores_of
 from peer.sync.receive.guards import blocked_private_paths, fits_issue_limit
 from peer.sync.receive.job import OutdatedPlanError, UpdateJob, Work, unchanged_files, unplaced_content
@@ -35,7 +36,6 @@ from peer.sync.state.copies import WorkingCopies
 from peer.sync.state.relocation import advance_marker
 from peer.tracker.agent import TrackerAgent
 from trimaran.errors import ConflictError, TrimaranError
-from trimaran.formatting import format_names
 
 log = logging.getLogger("trimaran.peer.sync")
 
@@ -137,6 +137,7 @@ class Placer:
 
         def apply_plan(_: OnRead) -> Outcome:
             outcome = self._write_batch(job, work, batch, now)
+            log_update(job.log_subject, live.copy, batch, outcome, job.policy, work.rows)
             self._record_batch(job, work, outcome)
             return outcome
 
@@ -244,6 +245,7 @@ class Placer:
         if failed:
             sqlite_files.raise_if_waiting(work.issues)
             raise errors.not_all_written(live.copy, skipped_count)
+        log.info("downloaded %s@%d for `get`", job.copy.label, job.version.version)
         live.finish_request(job.result)
 
     async def _finish_sync(
@@ -263,6 +265,3 @@ class Placer:
             total = f" ({skipped_count} paths are not synced)" if skipped_count > 1 else ""
             raise ConflictError(f"{path}: {issue.message}{total}", code=issue.code)
         log.info("synced %s@%d", label, job.version.version)
-        if undone := job.changed_before.difference(live.local.disk.changes):
-            paths = format_names([repr(path) for path in sorted(undone)])
-            log.warning("%s: undid the local changes to %s", label, paths)

@@ -29,6 +29,7 @@ from peer.storage.store import Store
 from peer.storage.threads import Author, FileThreads, OnRead
 from peer.storage.update import unchanged_entries
 from peer.supervision.supervisor import Supervisor
+from peer.sync.change_log import log_unpublishable
 from peer.sync.planning.situation import Presence
 from peer.sync.scan.comparison import Comparison, files_as_recorded
 from peer.sync.state import transitions
@@ -151,6 +152,7 @@ class Scanner:
                     comparison.only = None
                 found = comparison.run()
                 local.is_mount_point |= os.path.ismount(copy.path)
+                log_unpublishable(copy, found.issues, local.observation.issues)
                 return found
 
             # A scan that does not hash is short, and must not queue behind an author's long ones.

@@ -36,6 +36,7 @@ from peer.storage.plan import Selector
 from peer.storage.store import Store
 from peer.storage.update import recover
 from peer.sync import errors
+from peer.sync.change_log import log_paths, subject_of
 from peer.sync.planning.situation import DiskState, Failure, Presence, Status, Step
 from peer.sync.state import transitions
 from peer.sync.state.local_state import LocalState
@@ -134,7 +135,10 @@ class LiveCopy:
 
     def recover(self) -> None:
         """Replay the journal of an interrupted update, and have the next scan check its paths. Blocks."""
-        self.local.unreported |= recover(self.copy, self._store)
+        paths = recover(self.copy, self._store)
+        self.local.unreported |= paths
+        event = "an interrupted update may have added, replaced or deleted {} to match the group"
+        log_paths(subject_of(self.copy), event, paths)
 
     @property
     def view(self) -> GroupView:

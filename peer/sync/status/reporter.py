@@ -322,7 +322,8 @@ class Reporter:
                     return
                 # A rejection, such as a limit on syncing devices, is likely to last, so it gets a longer
                 # backoff.
-                log.info("the trackers do not list this device as syncing %s: %s", group, error.message)
+                if error.message != row.rejection:
+                    log.info("the trackers do not list this device as syncing %s: %s", group, error.message)
                 row.rejection = error.message
                 row.pause(backoff_seconds(row.failures, 1.0, REPEAT_SECONDS, _random))
             else:

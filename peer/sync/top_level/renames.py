@@ -70,12 +70,12 @@ class Renames:
         elif copy.is_source or self._copies.others_within(live):
             await self._detach(live)
         elif folder.mode == "mirror" and situation.head is None:
-            await self.move_to_trash(copy)
+            await self.move_to_trash(copy, "another share has taken its name")
             await self._copies.forget(live)
         else:
             for name in conflict_copy_paths(copy.top, conflict_label(copy.user, time.time())):
                 with suppress(FileExistsError):
-                    await self.rename_on_disk(live, name)
+                    await self.rename_on_disk(live, name, "another share has taken its name")
                     break
 
     async def follow_rename(self, live: LiveCopy, name: str) -> None:
@@ -110,10 +110,10 @@ class Renames:
             await copies.discard_download(live)
             await copies.forget(live)
         else:
-            await self.rename_on_disk(live, name)
+            await self.rename_on_disk(live, name, "the group has renamed the share")
 
-    async def rename_on_disk(self, live: LiveCopy, name: str) -> None:
-        """Rename a working copy within its folder.
+    async def rename_on_disk(self, live: LiveCopy, name: str, reason: str) -> None:
+        """Rename a working copy within its folder, and log the `reason`.
 
         Only the record changes if its path no longer exists, or if it has no rows.
         """
@@ -132,7 +132,7 @@ class Renames:
                 with Tree(copy.folder) as tree:
                     rename_new(tree.at(old_top), tree.at(name))
                     sync_open_folder(tree.root)
-                log.info("renamed %r to %r", copy.path, name)
+                log.info("renamed %r to %r, because %s", copy.path, name, reason)
 
         def save() -> None:
             with live.committing(None, transitions.keep) as renamed:
@@ -151,15 +151,17 @@ class Renames:
         await finish_even_if_cancelled(rename_and_record())
         await self._scanner.scan(live)
 
-    async def move_to_trash(self, copy: WorkingCopy) -> TrashRow | None:
-        """Move a whole working copy to the trash, if it exists. Raises `OSError` and `TrimaranError`."""
+    async def move_to_trash(self, copy: WorkingCopy, reason: str) -> TrashRow | None:
+        """Move a whole working copy to the trash if it exists, and log the `reason`. Raises `OSError` and `TrimaranError`."""
 
         def put() -> TrashRow | None:
             if not copy.exists():
                 return None
             known = self._store.index.rows_around(copy, ()).get(copy.top)
             with Tree(copy.folder) as tree:
-                return self._trash.put(copy, tree, copy.top, known)
+                entry = self._trash.put(copy, tree, copy.top, known)
+            log.info("moved %r to the trash, because %s", copy.path, reason)
+            return entry
 
         return await finish_in_thread(put)
 

@@ -1,0 +1,126 @@
+"""Writes the lines of the log that say why files have changed.
+
+Each line covers the paths of one batch that have the same reason, so the log grows with the number of batches and not
+with the number of files. Any thread may call these functions. They block on a large batch, and never on the log's disk.
+"""
+
+from __future__ import annotations
+
+import heapq
+import logging
+import os
+from collections import defaultdict
+from collections.abc import Collection, Container, Mapping
+from typing import Final
+
+from peer.home.records import PathIssue, WorkingCopy
+from peer.paths import conflict_original_path
+from peer.storage.index import RowChanges, TrashReason
+from peer.storage.plan import Plan, Policy
+from peer.storage.update import Outcome
+from trimaran.formatting import format_count
+
+log = logging.getLogger("trimaran.peer.sync")
+
+PATHS_NAMED_MAX: Final = 100
+ADDITIONS_NAMED_MAX: Final = 10  # A new file rarely needs an explanation, and a first sync has very many.
+
+
+def log_paths(
+    subject: str,
+    event: str,
+    paths: Collection[str],
+    *,
+    named_max: int = PATHS_NAMED_MAX,
+    level: int = logging.INFO,
+) -> None:
+    """Log one event for some paths, unless there are none. In `event`, `{}` stands for their count, such as "2 paths"."""
+    if not paths or not log.isEnabledFor(level):
+        return
+    named = ", ".join(map(repr, heapq.nsmallest(named_max, paths)))
+    if len(paths) > named_max:
+        # The first and the last path have no common directory that the paths between them lack.
+        directory = os.path.commonpath([min(paths), max(paths)])
+        named += f" and {len(paths) - named_max} more in {directory!r}"
+    log.log(level, "%s: %s: %s", subject, event.replace("{}", format_count(len(paths), "path"), 1), named)
+
+
+def subject_of(copy: WorkingCopy, version: str = "") -> str:
+    """Return the start of a line, such as "crew/docs@7 in /home/ana". The line's paths are relative to that directory."""
+    return f"{copy.label}{version} in {copy.folder}"
+
+
+def log_update(
+    subject: str, copy: WorkingCopy, plan: Plan, outcome: Outcome, policy: Policy, synced: Container[str]
+) -> None:
+    """Log what one batch of an update has done. `synced` has the paths that had rows before it."""
+    events: defaultdict[str, list[str]] = defaultdict(list)
+    undone = []
+    for entry in outcome.trashed:
+        if entry.reason is TrashReason.CHANGED:
+            undone.append(entry.path)
+        elif outcome.rows.get(entry.path) is None:
+            events["deleted {} that this version does not have (no local edits)"].append(entry.path)
+        else:
+            events["replaced {} with the content of this version (no local edits)"].append(entry.path)
+    for path in outcome.conflict_copies:
+        if conflict_original_path(path) in synced:
+            cause = "this device and the group have both changed the file"
+        else:
+            cause = "the group has another file at a path that was never synced here"
+        events[f"kept the local content of {{}} as a conflict copy, because {cause}"].append(path)
+
+    added = []
+    for step in plan.puts:
+        if step.new is None or step.new.is_folder or outcome.rows.get(step.path) is None:
+            continue
+        if conflict_original_path(step.path) and step.old is None:
+            event = "received {} as a conflict copy, which another device made because two members changed the file"
+            events[event].append(step.path)
+        elif step.source:
+            events["moved {} as the group has"].append(f"{step.source} -> {step.path}")
+        elif step.old is None:
+            added.append(step.path)
+    for path in plan.deleted_rows:
+        if os.path.lexists(copy.folder / path):
+            events["kept {} that this version does not have, because of local edits"].append(path)
+    for path, issue in outcome.issues.items():
+        if path not in copy.issues:
+            events[f"skipped {{}} ({issue.code})"].append(path)
+
+    log_paths(subject, "added {} from the group", added, named_max=ADDITIONS_NAMED_MAX)
+    for event, paths in events.items():
+        log_paths(subject, event, paths)
+    reason = "a mirror keeps none" if policy is Policy.MIRROR else "this version replaces them"
+    event = f"undid the local changes to {{}} and moved them to the trash, because {reason}"
+    log_paths(subject, event, undone, level=logging.WARNING)
+
+
+def log_publish(subject: str, updates: RowChanges, carried: Collection[str]) -> None:
+    """Log the local changes in a version that this device has published. `carried` is that of `PendingPublish`."""
+    written = [path for path, row in updates.items() if row is not None and not row.is_folder]
+    deleted = [path for path, row in updates.items() if row is None and path not in carried]
+    conflicts = {path for path in carried if conflict_original_path(path)}
+    log_paths(
+        subject, "published {} that this device has added or changed", written, named_max=ADDITIONS_NAMED_MAX
+    )
+    log_paths(subject, "published the deletion of {} that this device has deleted or moved away", deleted)
+    log_paths(
+        subject,
+        "published the group's content of {} as a conflict copy, because this device changed the file before it arrived",
+        conflicts,
+    )
+    log_paths(subject, "moved {} of the group along with a local move", set(carried) - conflicts)
+
+
+def log_unpublishable(
+    copy: WorkingCopy, issues: Mapping[str, PathIssue], known: Mapping[str, PathIssue]
+) -> None:
+    """Log the paths that a scan has found unpublishable, unless the previous scan found the same."""
+    new: defaultdict[str, list[str]] = defaultdict(list)
+    for path, issue in issues.items():
+        if path not in known or known[path].code != issue.code:
+            new[issue.code].append(path)
+    for code, paths in new.items():
+        event = f"not publishing {{}} until the user acts ({code}: {issues[paths[0]].message})"
+        log_paths(subject_of(copy), event, paths)
