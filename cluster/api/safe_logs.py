@@ -14,6 +14,7 @@ _SECRET: Final = re.compile(
     r"""
       \beyJ[\w.-]{16,}                                      # a token
     | -----BEGIN[A-Z ]*PRIVATE[ ]KEY-----[^-]*
+    | (?<=://) [^\s/]{1,1024} (?=@)                         # the user and the password in a URL
     | (?P<before>
           /s/                                               # a public link
         | Bearer[ ]                                         # the web UI's token

@@ -32,6 +32,7 @@ from trimaran.errors import (
     not_utf8_error,
     usage_error,
 )
+from trimaran.hints import command_line
 
 
 def user_error(error: BaseException, home: Path) -> TrimaranError:
@@ -93,7 +94,7 @@ def _crashed(error: BaseException, home: Path) -> TrimaranError:
             (folder / name).write_text(details, encoding="utf-8", errors="backslashreplace")
         except OSError:
             continue
-        hint = f"The details are in {folder / name}; please report them."
+        hint = f"The details are in {folder / name}; please report them. To collect them: {command_line('report')}"
         break
     return TrimaranError(
         f"Unexpected error ({type(error).__name__}).",

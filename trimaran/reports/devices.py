@@ -178,6 +178,24 @@ class Status(FrozenStruct):
     version: str = SILENT_VERSION  # The release that the daemon runs, which may be later than the client's.
 
 
+class DaemonTask(FrozenStruct):
+    """A long-lived task or a running operation of the daemon."""
+
+    name: str
+    problem: str  # Empty unless the task is failing or stalled.
+    stack: list[str]  # Where the task waits, as "FILE:LINE FUNCTION", outermost first.
+
+
+class Diagnostics(FrozenStruct):
+    """The daemon's part of a bug report."""
+
+    build: str
+    python: str
+    is_on_demand: bool  # False for a daemon that runs with `--foreground`.
+    overrides: dict[str, str]  # The settings that the daemon got from flags and environment variables.
+    tasks: list[DaemonTask]  # At most 200, starting with those that have a problem.
+
+
 class StartResult(FrozenStruct):
     """The result of `start`."""
 

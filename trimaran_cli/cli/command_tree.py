@@ -80,6 +80,7 @@ COMMANDS: dict[str, dict[str, str]] = {
         "stop start:stop": "Stop the daemon, and the tracker of this home if it has one.",
         "config config:config": "Show the settings and their sources, or change one.",
         "netcheck netcheck:netcheck": "Find out why a connection to the trackers or to a peer fails.",
+        "report report:report": "Write a report that you can attach to an issue.",
         "tracker operating.tracker:app": "Create a cluster of trackers, and run its nodes.",
         "cluster operating.cluster:app": "Show the state of the cluster, and manage it as an operator.",
         "demo demo:demo": "Watch a download survive the loss of a tracker and a seeder, on this device.",

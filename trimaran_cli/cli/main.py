@@ -44,13 +44,14 @@ _WITHOUT_ACCOUNT = (
     "tracker",
     "cluster",
     "demo",
+    "report",
     "send",
     "stop",
     "logout",
     "--complete-names",
 )
 # Commands and subcommands that change nothing.
-_QUERIES = ("cat", "diff", "doctor", "list", "log", "ls", "netcheck", "rollout", "status", "verify")
+_QUERIES = ("cat", "diff", "doctor", "list", "log", "ls", "netcheck", "report", "rollout", "status", "verify")
 
 
 def main() -> NoReturn:

@@ -18,6 +18,8 @@ SUGGESTIONS = {
     "backup": "cluster snapshot",
     "cluster add": "tracker init --join",
     "cluster snapshot save": "cluster snapshot",
+    "bugreport": "report",
+    "support-bundle": "report",
     "doctor": "tracker doctor",
     "daemon": "start",
     "serve": "start",
