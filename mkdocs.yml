@@ -77,6 +77,7 @@ nav:
       - guides/nat.md
       - guides/leave.md
   - Deploy and operate:
+      - guides/upgrade.md
       - guides/fleets.md
       - guides/ci.md
       - guides/cluster.md
