@@ -21,6 +21,7 @@ from typing import Final, TypeAlias
 
 from trimaran import version
 from trimaran.errors import UsageError
+from trimaran.releases import is_later, release_of
 
 log = logging.getLogger("trimaran.migrations")
 
@@ -84,11 +85,11 @@ class StoredFormat:
     def later_release(self, directory: Path) -> str:
         """Return the latest release that has used a directory if it is later than this one, and otherwise ""."""
         release = self._release(directory)
-        return release if version.is_later(release, version.__version__) else ""
+        return release if is_later(release, version.__version__) else ""
 
     def _record_release(self, directory: Path) -> None:
         file = directory / self.release_file
-        if version.is_later(version.__version__, self._release(directory)):
+        if is_later(version.__version__, self._release(directory)):
             # The file only improves messages, so a full or read-only disk must not stop the start.
             with suppress(OSError):
                 file.unlink(missing_ok=True)  # With O_EXCL, no planted symbolic link is followed.
@@ -100,4 +101,4 @@ class StoredFormat:
             text = (directory / self.release_file).read_text(encoding="utf-8", errors="replace")
         except OSError:
             return ""
-        return version.release_of(text)
+        return release_of(text)

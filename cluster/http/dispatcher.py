@@ -72,7 +72,7 @@ from state_machine.errors import RuleError
 from state_machine.outcomes import RuleRejection
 from state_machine.schema.operations import BODY_BYTES_MAX, Access, Route
 from trimaran.formatting import format_count
-from trimaran.version import is_later
+from trimaran.releases import is_later
 
 log = logging.getLogger("cluster.http")
 

@@ -27,7 +27,7 @@ from state_machine.commands import AnyCommand
 from state_machine.limits import REQUEST_ID_AHEAD_MS_MAX
 from state_machine.schema.names import uuid7_ms
 from state_machine.schema.operations import Route
-from trimaran.version import SILENT_VERSION, release_of
+from trimaran.releases import SILENT_VERSION, release_of
 
 # The fields of commands that come from the node's clock and settings, and so differ between retries.
 _TIME_FIELDS = frozenset({"at_ms", "expires_ms", "stale_after_ms", "token_expiry_ms"})

@@ -40,9 +40,9 @@ from trimaran.protocol import (
     short_path,
     version_mismatch_error,
 )
+from trimaran.releases import is_later
 from trimaran.rpc.method import RPC_METHODS
 from trimaran.settings import HomeOptions
-from trimaran.version import is_later
 
 UNSENT_BYTES_MAX: Final = 1 << 20  # Progress events are dropped while a client has this much unread.
 DATA_BYTES_MAX: Final = 1 << 20  # Per `Data` message. This bounds the memory that a slow client costs.

@@ -19,7 +19,7 @@ from cluster.api.tasks import TaskSet
 from cluster.api.tokens import Claims
 from peer.bitfield import PieceSet
 from peer.swarm.messages import Hello
-from trimaran.version import release_of
+from trimaran.releases import release_of
 
 FRAMES_WAITING_MAX: Final = 512
 CLOSE_SECONDS: Final = 1.0

@@ -18,7 +18,7 @@ from cluster.api.decoding import DECODE_ERRORS
 from cluster.api.types import PeerId
 from peer.bitfield import PieceSet, from_wire, mask_from_indices, mask_indices, to_wire
 from state_machine import limits
-from trimaran.version import SILENT_VERSION
+from trimaran.releases import SILENT_VERSION
 
 PEX_PEERS_MAX: Final = 64
 INDICES_MAX: Final = 4096

@@ -12,7 +12,7 @@ import subprocess
 import time
 import urllib.request
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
@@ -301,16 +301,18 @@ class Team:
 def running_team(directory: Path, installation: Installation, *, has_servers: bool) -> Iterator[Team]:
     """Yield a working team with all its data, and kill its processes afterwards."""
     team = Team(directory, installation)
-    with ExitStack() as cleanup:
-        cleanup.callback(lambda: [server.process.kill() for server in team.servers])
-        for member in team.members:
-            cleanup.callback(kill_daemon, member.home)
+    try:
         if has_servers:
             team.start_servers()
         else:
             team.ana.start("--name", "ana", "--base-port", str(free_base_port(1)))
         team.create_data()
         yield team
+    finally:
+        for member in team.members:
+            kill_daemon(member.home)
+        for server in team.servers:
+            server.process.kill()
 
 
 def upgrade_team(team: Team, installation: Installation, *, trackers_first: bool) -> None:

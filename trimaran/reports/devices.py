@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from typing import Literal
 
+from trimaran.releases import SILENT_VERSION
 from trimaran.structs import FrozenStruct
-from trimaran.version import SILENT_VERSION
 
 from .common import JoinRole, NetworkPath, Role
 from .files import (
