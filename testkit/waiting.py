@@ -9,6 +9,8 @@ from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
 T = TypeVar("T")
+# A deadline that only turns a hang into a failure. It is shorter than the periodic rescan, which would hide a lost event.
+HANG_SECONDS = 30.0
 _PAUSE_SECONDS_MAX = 0.05
 
 
@@ -22,7 +24,7 @@ def _pause_seconds(waited_seconds: float, seconds_min: float) -> float:
 
 async def until(
     condition: Callable[[], object],
-    seconds: float = 30.0,
+    seconds: float = HANG_SECONDS,
     what: str = "the condition",
     *,
     poll_seconds: float | None = None,
@@ -46,7 +48,7 @@ async def until(
 
 
 async def eventually(
-    fetch: Callable[[], Awaitable[T]], condition: Callable[[T], object] = bool, seconds: float = 30.0
+    fetch: Callable[[], Awaitable[T]], condition: Callable[[T], object] = bool, seconds: float = HANG_SECONDS
 ) -> T:
     """Fetch a value until it satisfies a condition, and return it. The `TimeoutError` shows the last value."""
     started_at = time.monotonic()

@@ -31,6 +31,7 @@ from cluster.client.failover import ATTEMPT_SECONDS, HEDGE_EXTRA_SECONDS
 from cluster.client.idempotency import new_idempotency_key
 from peer.errors import translate_tracker_error
 from testkit.network.ports import free_ports
+from testkit.waiting import HANG_SECONDS
 from trimaran_cli.common_options import DEFAULTS
 
 
@@ -153,7 +154,7 @@ async def test_too_old_request_is_rejected_once_with_its_code(
 async def test_no_reachable_tracker_is_a_definite_failure(client: MakeClient) -> None:
     trackers = client(*(f"https://127.0.0.1:{port}" for port in free_ports(2))).with_timeout(1.0)
     with pytest.raises(Unavailable) as caught:
-        await asyncio.wait_for(trackers.create_group("g"), 10)
+        await asyncio.wait_for(trackers.create_group("g"), HANG_SECONDS)
     assert caught.value.outcome == "definite"
 
 

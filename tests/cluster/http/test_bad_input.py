@@ -24,13 +24,13 @@ from state_machine import limits
 from testkit.logins import make_login, peer_id, peer_of
 from testkit.tls import login_tls
 from testkit.trackers.in_memory import PASSWORD, Reply, Trackers, file_body, running
-from testkit.waiting import until
+from testkit.waiting import HANG_SECONDS, until
 from trimaran import __version__
 
 
 @pytest.fixture
 async def trackers(tmp_path: Path) -> AsyncIterator[Trackers]:
-    async with running(tmp_path, changes={"body_seconds": 0.2, "requests_max": 50}) as started:
+    async with running(tmp_path, changes={"requests_max": 50}) as started:
         started.anna = await started.user("anna")
         await started.group("boats", started.anna)
         yield started
@@ -121,16 +121,17 @@ async def test_bodies_are_bounded_and_need_a_length(trackers: Trackers) -> None:
     assert (reply.status, reply.json["field"]) == (400, "body")
 
 
-async def test_an_incomplete_body_times_out(trackers: Trackers) -> None:
-    reader, writer = await trackers[0].connect()
-    writer.write(
-        b"POST /v1/cluster/joins HTTP/1.1\r\nHost: x\r\nContent-Type: application/json\r\n"
-        b'Content-Length: 50\r\n\r\n{"user": '
-    )
-    async with asyncio.timeout(5):
-        head = await reader.readuntil(b"\r\n\r\n")
-    assert b"408" in head.split(b"\r\n")[0]
-    writer.close()
+async def test_an_incomplete_body_times_out(tmp_path: Path) -> None:
+    async with running(tmp_path, changes={"body_seconds": 0.2}) as trackers:
+        reader, writer = await trackers[0].connect()
+        writer.write(
+            b"POST /v1/cluster/joins HTTP/1.1\r\nHost: x\r\nContent-Type: application/json\r\n"
+            b'Content-Length: 50\r\n\r\n{"user": '
+        )
+        async with asyncio.timeout(HANG_SECONDS):
+            head = await reader.readuntil(b"\r\n\r\n")
+        assert b"408" in head.split(b"\r\n")[0]
+        writer.close()
 
 
 async def test_silent_connections_are_closed_and_count_towards_the_limit(tmp_path: Path) -> None:
@@ -141,7 +142,7 @@ async def test_silent_connections_are_closed_and_count_towards_the_limit(tmp_pat
         idle = [await trackers[0].connect() for _ in range(30)]
         for _, writer in idle[:5]:
             writer.write(b"GET /healthz HT")
-        async with asyncio.timeout(5):
+        async with asyncio.timeout(HANG_SECONDS):
             for reader, writer in idle:
                 with contextlib.suppress(ConnectionError):
                     assert await reader.read() == b""
@@ -168,7 +169,7 @@ async def test_invalid_http_gets_a_400_without_a_traceback(trackers: Trackers, r
     reader, writer = await trackers[0].connect()
     writer.write(raw)
     writer.write(b"\r\n\r\n")
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(HANG_SECONDS):
         response = await reader.read()
     writer.close()
     assert b"Traceback" not in response

@@ -16,6 +16,7 @@ from testkit.invites import group_invite
 from testkit.logins import peer_id, peer_of
 from testkit.tls import login_tls
 from testkit.trackers.in_memory import Trackers, running
+from testkit.waiting import HANG_SECONDS
 
 PEER = peer_id("ben")
 RELAY = f"/v1/peers/{PEER}/relay"
@@ -51,7 +52,7 @@ async def relayed(trackers: Trackers) -> AsyncIterator[tuple[asyncio.StreamWrite
             pass
         reader, called = await connect(f"TRIMARAN-RELAY {ticket}\n".encode())
     try:
-        async with asyncio.timeout(10):
+        async with asyncio.timeout(HANG_SECONDS):
             assert await reader.readexactly(len(greeting)) == greeting
             with suppress(ConnectionResetError):
                 yield caller, reader

@@ -20,6 +20,7 @@ from cluster.service.problems import ProblemError
 from cluster.service.settings import ServiceSettings
 from testkit.logins import peer_id
 from testkit.network.ticket_flood import client_hello
+from testkit.waiting import HANG_SECONDS
 
 ADAS = peer_id("ada's")
 OTHER_NODES_KEY = certificates.new_key()
@@ -62,7 +63,7 @@ async def running(folder: Path, **changes: Any) -> AsyncIterator[tuple[Relay, Co
 
 
 async def received(opened: socket.socket, count: int = 1 << 16) -> bytes:
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(HANG_SECONDS):
         try:
             return await asyncio.get_running_loop().sock_recv(opened, count)
         except ConnectionError:
@@ -70,7 +71,7 @@ async def received(opened: socket.socket, count: int = 1 << 16) -> bytes:
 
 
 async def ticket(peer: WaitingPeer) -> bytes:
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(HANG_SECONDS):
         while (message := await peer.messages.get()) is not None:
             if message.caller:
                 return f"TRIMARAN-RELAY {message.ticket}\n".encode()

@@ -30,7 +30,7 @@ from testkit.files import corrupt, write
 from testkit.network.ports import free_ports
 from testkit.peers.devices import Device, Devices, fails
 from testkit.peers.raw_member import raw_member
-from testkit.waiting import eventually, until
+from testkit.waiting import HANG_SECONDS, eventually, until
 from trimaran.errors import Exit, TrimaranError
 from trimaran.formatting import format_size, format_time
 from trimaran.reports import PublicLinkInfo
@@ -236,7 +236,7 @@ async def until_gone(http: aiohttp.ClientSession, link: PublicLinkInfo) -> None:
     async def is_gone() -> bool:
         return await status(http, link.url) == 404
 
-    async with asyncio.timeout(10):
+    async with asyncio.timeout(HANG_SECONDS):
         while not await is_gone():
             await asyncio.sleep(0.05)
 
@@ -249,7 +249,7 @@ async def test_links_have_the_same_url_after_a_restart(
     await ana.start(public_links=PublicLinkAddress())  # The home remembers the port.
     [listed] = await ana.links.list()
     assert listed.url == link.url
-    async with asyncio.timeout(10):
+    async with asyncio.timeout(HANG_SECONDS):
         while True:
             try:
                 async with http.get(link.url) as response:

@@ -23,6 +23,7 @@ from testkit.peers.devices import Device, Devices, fails
 from testkit.peers.fake_seeder import fake_seeder
 from testkit.peers.manifests import Shared, forge
 from testkit.tls import peer_client_tls, peer_server_tls
+from testkit.waiting import HANG_SECONDS
 from trimaran.errors import Exit
 
 Start = Callable[[asyncio.Transport, int], Awaitable[None]]
@@ -188,7 +189,7 @@ async def test_a_malformed_response_is_an_error_or_has_the_requested_length(answ
     fetcher = PeerClient(Dialer(lambda: peer_client_tls(peer_key("ben"))))
     request = Request("/", "t", lambda answer: memoryview(bytearray(3)))
     try:
-        async with asyncio.timeout(5):
+        async with asyncio.timeout(HANG_SECONDS):
             said = await fetcher.request(Endpoint("p", (f"https://127.0.0.1:{port}",)), request)
         assert said.status != 200 or len(said.body) == 3  # A corrupt body fails the hash check.
     except FetchError:

@@ -20,7 +20,7 @@ from peer.swarm.dialer import Dialer, Endpoint
 from testkit.logins import peer_key
 from testkit.network.forgetful_proxy import forgetful_proxy
 from testkit.tls import peer_client_tls, peer_server_tls
-from testkit.waiting import until
+from testkit.waiting import HANG_SECONDS, until
 
 BODY = os.urandom(300_000)
 
@@ -218,16 +218,19 @@ async def test_a_redirect_is_not_followed(peer: tuple[Peer, PeerClient, Endpoint
 
 @pytest.mark.skipif(sys.platform != "linux", reason="relies on the length of Linux's queue")
 async def test_an_unresponsive_address_does_not_delay_the_next_one(
-    peer: tuple[Peer, PeerClient, Endpoint],
+    peer: tuple[Peer, PeerClient, Endpoint], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     _, client, endpoint = peer
+    # The first address outlasts the test, so only an attempt that does not wait for it can succeed.
+    monkeypatch.setattr("peer.swarm.dialer.STEP_SECONDS", 10 * HANG_SECONDS)
+    monkeypatch.setattr("peer.swarm.dialer.DIAL_SECONDS", 10 * HANG_SECONDS)
     # With a full queue, the kernel drops further attempts to connect, as a router does.
     with (
         socket.create_server(("127.0.0.1", 0), backlog=0) as full,
         socket.create_connection(full.getsockname()),
     ):
         both = Endpoint("p", (f"https://127.0.0.1:{full.getsockname()[1]}", *endpoint.addresses))
-        async with asyncio.timeout(4):
+        async with asyncio.timeout(HANG_SECONDS):
             assert (await client.request(both, request_into(bytearray(len(BODY))))).status == 200
 
 

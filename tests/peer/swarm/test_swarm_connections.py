@@ -18,11 +18,12 @@ from msgspec.structs import replace
 from cluster.api.tokens import Claims, VerifyingKey, sign_token
 from peer.swarm.connection import FRAMES_WAITING_MAX, SwarmConnection
 from peer.swarm.messages import Hello, encode
+from peer.swarm.swarm import Swarm
 from testkit.logins import peer_id, peer_key
 from testkit.peers.devices import Devices
 from testkit.peers.raw_member import raw_member
 from testkit.tls import peer_client_tls
-from testkit.waiting import until
+from testkit.waiting import HANG_SECONDS, until
 from trimaran import __version__
 
 FRAME = 64 << 10
@@ -112,8 +113,8 @@ async def test_peer_exchange_introduces_connected_peers_and_newcomers(
     (swarm,) = ada.internals.engine.swarms
     await until(lambda: bens in swarm.connections and swarm.connections[bens].is_introduced)
     await cleo.get("boats/hull.bin", tmp_path / "cleos")
-    await until(lambda: bens in heard["cleo"], 5)
-    await until(lambda: cleos in heard["ben"], 5)
+    await until(lambda: bens in heard["cleo"])
+    await until(lambda: cleos in heard["ben"])
 
 
 @pytest.mark.parametrize(
@@ -127,6 +128,7 @@ async def test_a_connection_that_is_being_accepted_counts_toward_the_limit(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, bound: str, connections: int
 ) -> None:
     """Many peers may come at once. (Ben also has a connection to ada, who is a seeder.)"""
+    monkeypatch.setattr("peer.swarm.connections.HELLO_SECONDS", HANG_SECONDS)  # Cleo must keep her place.
     monkeypatch.setattr(bound, connections)
     source = tmp_path / "hull.bin"
     source.write_bytes(os.urandom(3_000_000))
@@ -164,7 +166,7 @@ async def test_a_peer_that_floods_a_connection_with_pings_is_banned(devices: Dev
     mal = await raw_member(devices, "mal")
     url = f"https://{ada.address}/v2/swarms/{manifest_id}/link"
     headers = {"Authorization": f"Bearer {mal.token}"}
-    async with asyncio.timeout(20), aiohttp.ClientSession() as session:
+    async with asyncio.timeout(HANG_SECONDS), aiohttp.ClientSession() as session:
         connection = await session.ws_connect(url, headers=headers, ssl=mal.tls, autoping=False)
         await connection.send_bytes(encode(Hello(mal.peer_id, mal.token, [], b"\0")))
         await connection.receive_bytes()
@@ -199,7 +201,8 @@ async def test_one_user_cannot_hold_all_connections_of_a_swarm(
     engine, key = ada.internals.engine, Ed25519PrivateKey.generate()
     engine.authorizer.keys["test"] = VerifyingKey("test", key.public_key().public_bytes_raw())
     (swarm,) = engine.swarms
-    swarm.have = 0  # Only a leecher limits its connections to leechers.
+    # Only a leecher limits its connections to leechers. A refresh of the offers would undo a change of `swarm.have`.
+    monkeypatch.setattr(Swarm, "is_complete", False)
     url = f"https://{ada.address}/v2/swarms/{swarm.manifest_id}/link"
 
     async def connect(user: str, device: str, *, sends_hello: bool) -> aiohttp.ClientWebSocketResponse:
