@@ -23,6 +23,7 @@ from cluster.node.join import NodeAuthority
 from cluster.service.service import Service
 from cluster.service.settings import ServiceSettings
 from state_machine import codec
+from state_machine.cluster_version import CLUSTER_VERSION_MAX
 from state_machine.commands import BeginTimeline, ClaimTracker
 from state_machine.machine import StateMachine
 from state_machine.recovery import begin_new_cluster
@@ -282,6 +283,9 @@ async def running(
             for number in range(1, nodes + 1):
                 await start_node(trackers, f"n{number}", folder, changes=changes or {}, **parts)
             await until(lambda: all(node.service.keys.ready for node in trackers.nodes))
+            # The leader would otherwise do this in the middle of a test that counts revisions.
+            if trackers[0].machine.cluster_version < CLUSTER_VERSION_MAX:
+                await trackers[0].service._cluster_version_round()
             yield trackers
         finally:
             for node in trackers.nodes:

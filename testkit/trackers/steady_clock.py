@@ -45,6 +45,7 @@ def steady_raft_clocks() -> Iterator[None]:
 def steady_event_loop() -> Iterator[None]:
     """Give this clock to the running event loop, and so to all of its timeouts, inside the block."""
     loop = asyncio.get_running_loop()
+    timer: asyncio.TimerHandle
 
     def tick() -> None:
         """Wake the loop, so that an idle period does not look like a pause."""

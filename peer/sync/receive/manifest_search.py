@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, field
@@ -23,8 +22,6 @@ from peer.tracker.agent import TrackerAgent
 from peer.tracker.group_view import position_of
 from trimaran.errors import TrimaranError
 from trimaran.reports import SyncState
-
-log = logging.getLogger("trimaran.peer.sync")
 
 SEARCHES_PER_COPY_MAX: Final = 64
 REQUESTS_PER_AUTHOR_MAX: Final = 13  # A prime, so that evenly spaced version ids use all the locks.
@@ -71,8 +68,6 @@ class ManifestSearch:
 
         def report() -> None:
             if not request.answered.peer_ids:
-                if live.unavailable.get(position_of(version)) != status:
-                    log.info("%s: %s", live.copy.label, status.message)
                 live.unavailable[position_of(version)] = status
                 self._copies.mark_dirty(live)
 

@@ -109,8 +109,8 @@ async def test_metrics_parse_as_prometheus_text(tmp_path: Path) -> None:
         assert samples["trimaran_http_requests_total", "401", "list_groups"] == 1
         assert samples["trimaran_http_request_seconds_count", "register"] == 1
         assert samples["trimaran_http_request_seconds_bucket", "+Inf", "register"] == 1
-        # One each for the timeline, signing key, user, login and group.
-        assert samples["trimaran_proposals_total", "applied"] == 5
+        # One each for the timeline, signing key, cluster version, user, login and group.
+        assert samples["trimaran_proposals_total", "applied"] == 6
         assert samples["trimaran_raft_role", "leader"] == 1
         assert samples["trimaran_state", "groups"] == 1
         assert samples["trimaran_revision",] == trackers[0].machine.revision
