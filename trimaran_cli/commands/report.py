@@ -4,6 +4,7 @@ import os
 import platform
 import re
 import sys
+import tempfile
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
@@ -19,7 +20,7 @@ from cyclopts import Parameter
 from cluster.api.safe_logs import redact_secrets
 from trimaran import __version__
 from trimaran.client import Client
-from trimaran.errors import TrimaranError
+from trimaran.errors import TrimaranError, usage_error
 from trimaran.formatting import format_size, printable
 from trimaran.home import BACKGROUND_LOG, DAEMON_LOG, expand_path, lock_holder, tracker_folder
 from trimaran.settings import load_home_options
@@ -36,7 +37,9 @@ NOTICE: Final = (
 _OMITTED: Final = "[omitted]"
 # Hooks and checks are the user's own programs, whose arguments and output may contain any credential.
 _HOOK_FIELDS: Final = ("command", "check")
-_HOOK_OUTPUT: Final = re.compile(r"(the command (?:failed with|was killed|timed out)[^:\n]*): .*")
+_HOOK_OUTPUT: Final = re.compile(
+    r"(the command (?:failed with exit code \d+|was killed by signal \d+|was killed, or could not start|timed out after \d+ \w+)): .*"
+)
 # An account invite has no prefix. The ids of clusters and machines look the same, and a report does not need them.
 _ACCOUNT_INVITE: Final = re.compile(r"\b[0-9a-f]{32}\b")
 _PROXY_VARIABLES: Final = ("HTTPS_PROXY", "ALL_PROXY", "NO_PROXY")
@@ -59,17 +62,26 @@ def report(
         trimaran report -o ~/Desktop/report.txt
 
     Args:
-        output: The file to write. The default is a new file in the current directory.
+        output: The file to write. It must not exist. The default is a new file in the directory for temporary files.
     """
     out, now = common.output, datetime.now().astimezone()
-    path = expand_path(output or f"trimaran-report-{now:%Y%m%d-%H%M%S}.txt")
-    # The file is opened first, so that a wrong path does not waste the wait for a daemon.
-    descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
+    # The file is created first, so that a wrong path does not waste the wait for a daemon.
+    if output is None:
+        # The current directory may be a synced folder, which would publish the report.
+        descriptor, path = tempfile.mkstemp(prefix=f"trimaran-report-{now:%Y%m%d-%H%M%S}-", suffix=".txt")
+    else:
+        path = str(expand_path(output))
+        try:
+            descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+        except OSError as error:
+            raise usage_error(
+                f"{path} cannot be created: {error.strerror}.", "Name a new file with --output."
+            ) from error
     with open(descriptor, "w", encoding="utf-8", errors="backslashreplace") as file:
         file.write(f"Trimaran report of {now.isoformat(timespec='seconds')}\n{NOTICE}\n")
         for title, content in _sections(common):
             file.write(f"\n===== {printable(title)} =====\n{_format(content)}\n")
-    out.result({"path": str(path)}, str(path))
+    out.result({"path": path}, path)
     out.note(NOTICE)
 
 
@@ -79,7 +91,10 @@ def _sections(common: CommonOptions) -> Iterator[tuple[str, object]]:
     for client in common.client.clusters():
         home = client.home
         daemon = lock_holder(home)
-        yield "Home", {"path": str(home), "daemon_pid": daemon.pid if daemon else "not running"}
+        yield (
+            "Home",
+            {"path": str(home), "daemon_before_this_report": daemon.pid if daemon else "not running"},
+        )
         options = common if home == common.home_folder else load_home_options(home)
         settings = (entry for entry in options.entries().values() if entry.source != "default")
         yield "Settings", {entry.key: f"{entry.value} ({entry.source})" for entry in settings}

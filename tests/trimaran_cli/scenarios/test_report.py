@@ -29,6 +29,7 @@ PART_CHARS = 16
 def report_of(person: Person) -> str:
     path = Path(person.answer("report")["path"])
     assert path.stat().st_mode & 0o777 == 0o600
+    assert path.parent != person.home.parent, "the working directory may be a synced folder"
     text = path.read_text()
     path.unlink()
     return text
@@ -139,7 +140,7 @@ def test_the_report_has_no_credential(tmp_path: Path) -> None:
 def test_the_report_of_a_stopped_daemon_leaves_it_stopped(user: Person) -> None:
     user.answer("stop")
     report = report_of(user)
-    assert '"daemon_pid": "not running"' in report and "the daemon has stopped" in report
+    assert '"daemon_before_this_report": "not running"' in report and "the daemon has stopped" in report
     assert lock_holder(user.home) is None
 
 
@@ -159,3 +160,12 @@ def test_the_report_of_a_daemon_that_cannot_start_has_the_reason(user: Person) -
     with closing(sqlite3.connect(user.home / "state.db")) as database:
         database.execute("PRAGMA user_version=99")
     assert "upgrade Trimaran" in report_of(user)
+
+
+def test_the_report_replaces_nothing(tmp_path: Path) -> None:
+    user = Person(tmp_path / "home")
+    write(tmp_path, notes="mine")
+    for output in ("notes", ".", "missing/report.txt"):
+        assert user.rejection("report", "-o", output)[0] == 2
+    assert (tmp_path / "notes").read_text() == "mine"
+    assert user.answer("report", "-o", "report.txt") == {"path": str(tmp_path / "report.txt")}
