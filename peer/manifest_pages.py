@@ -133,7 +133,8 @@ def decode_canonical(decoder: msgspec.msgpack.Decoder[T], encoded: bytes) -> T:
     try:
         decoded = decoder.decode(encoded)
     except DECODE_ERRORS as error:
-        raise ManifestError(f"not a manifest: {error}") from None
+        # The message can quote a value of several megabytes.
+        raise ManifestError(f"not a manifest: {str(error)[:300]}") from None
     if msgspec.msgpack.encode(decoded) != encoded:
         raise ManifestError("the manifest is not in its canonical form")
     return decoded

@@ -35,6 +35,7 @@ from peer.manifest import (
     LinkEntry,
     Manifest,
     ManifestError,
+    Root,
     piece_bytes_for,
 )
 from peer.manifest_pages import PAGE_BYTES_MAX, ManifestMismatchError
@@ -477,3 +478,10 @@ def test_hostile_pieces_are_rejected_in_bounded_memory(body: bytes) -> None:
 def test_random_bytes_raise_only_piece_errors(noise: bytes, is_compressed: bool) -> None:
     with suppress(PieceError):
         unpack(memoryview(piece(b"abc", noise)), decode(forged()), is_compressed=is_compressed)
+
+
+def test_the_error_of_an_invalid_root_does_not_quote_all_of_it() -> None:
+    encoded = msgspec.msgpack.encode([4, "\x01" * 2_000_000, [], [], []])
+    with pytest.raises(ManifestError) as caught:
+        Root.decode(compress(encoded), blake3_digest(encoded).hex())
+    assert len(str(caught.value)) < 1000

@@ -128,6 +128,17 @@ def test_a_mixed_team_tolerates_additions_and_waits_at_a_later_manifest(
             assert read(member.work) == files
         assert "upgrade Trimaran" in ben.run("get", "crew/work", "--output", "copy").stderr
 
+        # The error offers a way out, because any editor can claim a later format.
+        ana.answer("sync", "pause", "crew/work")
+        ben.answer("restore", "crew/work", "--previous")
+        wait_for(
+            "the restored version", lambda: ben.folder()["sync_state"], lambda state: state == "up-to-date"
+        )
+        ana.answer("sync", "resume", "crew/work")
+        wait_for("Ana's update", lambda: not (ana.work / LATER_FORMAT_FILE).exists())
+        (ana.work / LATER_FORMAT_FILE).write_text("later")
+        wait_for("the request to upgrade", lambda: ben.folder()["skipped"])
+
         # Ben's edit waits too, because his version would lack Ana's file.
         (ben.work / "reply.txt").write_text("waiting")
         wait_for("Ben's scan", lambda: ben.folder()["unpublished"])
