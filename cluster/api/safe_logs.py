@@ -13,7 +13,7 @@ from typing import Final
 _SECRET: Final = re.compile(
     r"""
       \beyJ[\w.-]{16,}                                      # a token
-    | -----BEGIN[A-Z ]*PRIVATE[ ]KEY-----[^-]*
+    | -----BEGIN[A-Z ]*PRIVATE[ ]KEY----- (?: \\[rn] | [\sA-Za-z0-9+/=] )*  # a key, which may be quoted
     | (?<=://) [^\s/]{1,1024} (?=@)                         # the user and the password in a URL
     | (?P<before>
           /s/                                               # a public link

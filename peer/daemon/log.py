@@ -12,6 +12,8 @@ import logging
 import logging.handlers
 import os
 import queue
+import threading
+import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from io import TextIOWrapper
@@ -23,6 +25,8 @@ from trimaran.settings import HomeOptions
 
 FILE_BYTES_MAX = 4 << 20
 OLDER_FILES_MAX = 1
+ROUTINE_LINES_AT_ONCE = 600
+ROUTINE_LINES_PER_SECOND = 0.5
 RECORDS_WAITING_MAX = 10_000  # Further records are dropped while the log's disk is slow.
 _FORMAT = "%(asctime)s %(process)d %(levelname)s %(name)s: %(message)s"
 
@@ -34,6 +38,31 @@ class _PrivateFileHandler(logging.handlers.RotatingFileHandler):
         stream = super()._open()
         os.fchmod(stream.fileno(), 0o600)
         return stream
+
+
+class _RoutineLimit(logging.Filter):
+    """A token bucket for the records of loggers named `routine`, of which a first sync can have one for each file."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._tokens, self._counted_at, self._omitted = float(ROUTINE_LINES_AT_ONCE), time.monotonic(), 0
+        self._lock = threading.Lock()
+
+    def filter(self, record: logging.LogRecord) -> bool:
+        if not record.name.endswith(".routine"):
+            return True
+        with self._lock:
+            previous, self._counted_at = self._counted_at, time.monotonic()
+            earned = (self._counted_at - previous) * ROUTINE_LINES_PER_SECOND
+            self._tokens = min(self._tokens + earned, ROUTINE_LINES_AT_ONCE)
+            if self._tokens < 1:
+                self._omitted += 1
+                return False
+            self._tokens -= 1
+            if self._omitted:
+                record.msg = f"(after {self._omitted} omitted routine lines) {record.msg}"
+                self._omitted = 0
+            return True
 
 
 class _QueueHandler(logging.handlers.QueueHandler):
@@ -52,6 +81,7 @@ def logging_in_background() -> Iterator[None]:
     """
     root = logging.getLogger()
     handlers, handler = root.handlers[:], _QueueHandler(queue.Queue(RECORDS_WAITING_MAX))
+    handler.addFilter(_RoutineLimit())
     listener = logging.handlers.QueueListener(handler.queue, *handlers)
     listener.start()
     root.handlers[:] = [handler]

@@ -364,7 +364,9 @@ class ReplicaDownloads:
             await inventory.announce([share.id])
         else:
             await inventory.complete_version(share, version, manifest)
-            log.info("stored %s/%s@%d in the replica", version.group, version.name, version.version)
+            log.getChild("routine").info(
+                "stored %s/%s@%d in the replica", version.group, version.name, version.version
+            )
 
     async def _choose_files(
         self, job: Job, download: Download, sizes: dict[bytes, int], started_at: float

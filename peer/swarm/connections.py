@@ -27,6 +27,7 @@ from cluster.api.network.time_slices import TimeSlices
 from cluster.api.tasks import TaskSet, cancel_and_wait
 from cluster.api.tokens import Claims
 from peer.bitfield import BitfieldError, PieceSet, from_wire, to_wire, without
+from peer.caches import evict_oldest
 from peer.strategy import events as ev
 from peer.supervision.supervisor import Supervisor
 from peer.swarm.authorization import Authorizer, RequestRejectedError
@@ -67,6 +68,7 @@ OUTGOING_CONNECTIONS_MAX: Final = 512  # Across all swarms. The piece server lim
 # The most concurrent connection attempts for the shares of one member. Each can hold several sockets, and the
 # member can stall many downloads and advertise addresses that never respond.
 ATTEMPTS_PER_PUBLISHER_MAX: Final = 64
+LOGGED_PEERS_MAX: Final = 4096
 
 
 class PeerRejectedError(Exception):
@@ -101,6 +103,7 @@ class SwarmConnections:
         self._outgoing: ConnectionSlots[SwarmConnection] = ConnectionSlots(OUTGOING_CONNECTIONS_MAX)
         # Pairs of swarm and delay in seconds.
         self._scheduled_announcements: set[tuple[Swarm, float]] = set()
+        self._logged_versions: dict[str, str] = {}  # The release that the log has for each peer id.
         self._http: aiohttp.ClientSession | None = None
 
     async def start(self) -> None:
@@ -306,6 +309,12 @@ class SwarmConnections:
         if existing is not None:
             existing.close()
         swarm.seed_picker.peer_connected(connection.peer_id, connection.have)
+        if self._logged_versions.get(connection.peer_id) != connection.version:
+            log.info(
+                "peer %s of %s runs Trimaran %s", connection.peer_id[:12], connection.user, connection.version
+            )
+            self._logged_versions[connection.peer_id] = connection.version
+            evict_oldest(self._logged_versions, LOGGED_PEERS_MAX)
 
     # --- Receiving ---
 

@@ -199,7 +199,7 @@ class Dialer:
     def _remember(self, peer_id: str, peer: _Peer, route: Route) -> None:
         was_relayed = peer.route is not None and peer.route.path is NetworkPath.RELAYED
         if peer.route is None or peer.route.path is not route.path:
-            log.info("the path to peer %s is %s: %s", peer_id, route.path, route)
+            log.info("the path to peer %s is %s: %s", peer_id[:12], route.path, route)
         peer.route = route
         if was_relayed and route.path is not NetworkPath.RELAYED:
             self.on_improved()
@@ -293,7 +293,7 @@ class Dialer:
         except ConnectionError as error:
             peer.failed_searches += 1
             level = logging.INFO if peer.failed_searches == 1 else logging.DEBUG
-            log.log(level, "peer %s stays relayed: %s", call.endpoint.peer_id, error)
+            log.log(level, "peer %s stays relayed: %s", call.endpoint.peer_id[:12], error)
         else:
             peer.failed_searches = 0
             self._remember(call.endpoint.peer_id, peer, route)

@@ -1,7 +1,10 @@
 """Writes the lines of the log that say why files have changed.
 
 Each line covers the paths of one batch that have the same reason, so the log grows with the number of batches and not
-with the number of files. Any thread may call these functions. They block on a large batch, and never on the log's disk.
+with the number of files. In a group folder, each file may be a share and so a batch of its own. *Routine* lines, which
+tell of nothing that was replaced or deleted, therefore have a logger whose rate the daemon limits.
+
+Any thread may call these functions. They block on a large batch, and never on the log's disk.
 """
 
 from __future__ import annotations
@@ -21,28 +24,33 @@ from peer.storage.update import Outcome
 from trimaran.formatting import format_count
 
 log = logging.getLogger("trimaran.peer.sync")
+routine_log = log.getChild("routine")
 
 PATHS_NAMED_MAX: Final = 100
-ADDITIONS_NAMED_MAX: Final = 10  # A new file rarely needs an explanation, and a first sync has very many.
+ROUTINE_PATHS_NAMED_MAX: Final = 10
+NAMES_CHARS_MAX: Final = (
+    10_000  # Other members choose the names, and must not flush the log with a few lines.
+)
 
 
 def log_paths(
-    subject: str,
-    event: str,
-    paths: Collection[str],
-    *,
-    named_max: int = PATHS_NAMED_MAX,
-    level: int = logging.INFO,
+    subject: str, event: str, paths: Collection[str], *, is_routine: bool = False, level: int = logging.INFO
 ) -> None:
     """Log one event for some paths, unless there are none. In `event`, `{}` stands for their count, such as "2 paths"."""
-    if not paths or not log.isEnabledFor(level):
+    logger = routine_log if is_routine else log
+    if not paths or not logger.isEnabledFor(level):
         return
-    named = ", ".join(map(repr, heapq.nsmallest(named_max, paths)))
-    if len(paths) > named_max:
+    names = list(
+        map(repr, heapq.nsmallest(ROUTINE_PATHS_NAMED_MAX if is_routine else PATHS_NAMED_MAX, paths))
+    )
+    while len(names) > 1 and sum(map(len, names)) > NAMES_CHARS_MAX:
+        names.pop()
+    named = ", ".join(names)
+    if len(paths) > len(names):
         # The first and the last path have no common directory that the paths between them lack.
         directory = os.path.commonpath([min(paths), max(paths)])
-        named += f" and {len(paths) - named_max} more in {directory!r}"
-    log.log(level, "%s: %s: %s", subject, event.replace("{}", format_count(len(paths), "path"), 1), named)
+        named += f" and {len(paths) - len(names)} more in {directory!r}"
+    logger.log(level, "%s: %s: %s", subject, event.replace("{}", format_count(len(paths), "path"), 1), named)
 
 
 def subject_of(copy: WorkingCopy, version: str = "") -> str:
@@ -64,21 +72,25 @@ def log_update(
         else:
             events["replaced {} with the content of this version (no local edits)"].append(entry.path)
     for path in outcome.conflict_copies:
-        if conflict_original_path(path) in synced:
+        if (original := conflict_original_path(path)) in synced:
             cause = "this device and the group have both changed the file"
         else:
             cause = "the group has another file at a path that was never synced here"
-        events[f"kept the local content of {{}} as a conflict copy, because {cause}"].append(path)
+        event = f"took this version of {{}} and kept the local content as a conflict copy, because {cause}"
+        events[event].append(f"{original} -> {path}")
 
     added = []
     for step in plan.puts:
         if step.new is None or step.new.is_folder or outcome.rows.get(step.path) is None:
             continue
-        if conflict_original_path(step.path) and step.old is None:
+        if (original := conflict_original_path(step.path)) and step.old is None:
             event = "received {} as a conflict copy, which another device made because two members changed the file"
-            events[event].append(step.path)
+            events[event].append(f"{original} -> {step.path}")
         elif step.source:
             events["moved {} as the group has"].append(f"{step.source} -> {step.path}")
+        elif step.old is None and step.path in synced:
+            cause = "the group has changed them" if policy is Policy.MERGE else "this version has them"
+            events[f"undid the local deletion of {{}}, because {cause}"].append(step.path)
         elif step.old is None:
             added.append(step.path)
     for path in plan.deleted_rows:
@@ -88,7 +100,7 @@ def log_update(
         if path not in copy.issues:
             events[f"skipped {{}} ({issue.code})"].append(path)
 
-    log_paths(subject, "added {} from the group", added, named_max=ADDITIONS_NAMED_MAX)
+    log_paths(subject, "added {} from the group", added, is_routine=True)
     for event, paths in events.items():
         log_paths(subject, event, paths)
     reason = "a mirror keeps none" if policy is Policy.MIRROR else "this version replaces them"
@@ -100,17 +112,17 @@ def log_publish(subject: str, updates: RowChanges, carried: Collection[str]) -> 
     """Log the local changes in a version that this device has published. `carried` is that of `PendingPublish`."""
     written = [path for path, row in updates.items() if row is not None and not row.is_folder]
     deleted = [path for path, row in updates.items() if row is None and path not in carried]
-    conflicts = {path for path in carried if conflict_original_path(path)}
-    log_paths(
-        subject, "published {} that this device has added or changed", written, named_max=ADDITIONS_NAMED_MAX
-    )
+    conflicts = {
+        path: f"{original} -> {path}" for path in carried if (original := conflict_original_path(path))
+    }
+    log_paths(subject, "published {} that this device has added or changed", written, is_routine=True)
     log_paths(subject, "published the deletion of {} that this device has deleted or moved away", deleted)
     log_paths(
         subject,
         "published the group's content of {} as a conflict copy, because this device changed the file before it arrived",
-        conflicts,
+        conflicts.values(),
     )
-    log_paths(subject, "moved {} of the group along with a local move", set(carried) - conflicts)
+    log_paths(subject, "moved {} of the group along with a local move", set(carried) - conflicts.keys())
 
 
 def log_unpublishable(

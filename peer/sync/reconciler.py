@@ -30,6 +30,7 @@ from peer.sharing.offers import Offers
 from peer.supervision.supervisor import Supervisor
 from peer.supervision.watchdog import ALL_FOLDERS
 from peer.sync import errors
+from peer.sync.change_log import routine_log, subject_of
 from peer.sync.failures import as_trimaran_error, status_after
 from peer.sync.planning import situation as s
 from peer.sync.planning.planner import compute_sync_status, next_step
@@ -276,6 +277,7 @@ class Reconciler:
 
     def _leave_idle(self, live: LiveCopy, status: s.Status, *, will_retry: bool) -> None:
         """Handle a working copy that has no step to take now. A `get` that is blocked permanently fails."""
+        _log_status(live, status)
         if will_retry:
             self._copies.backing_off.add(live)
         elif status.state is SyncState.BLOCKED and isinstance(live.copy.request, GetRequest):
@@ -397,8 +399,7 @@ class Reconciler:
         is_new = previous is None or previous.status != status
         if status.state is SyncState.BLOCKED and is_new and not live.listeners:
             log.warning("%s: %s", copy.label, error.message)
-        elif previous is None or previous.status is None or previous.status.code != status.code:
-            log.info("%s: %s is %s: %s", copy.label, type(step).__name__, status.state, error.message)
+            live.logged_code = status.code
         self._back_off(live, step, status, previous)
         # If another request has replaced this step's request, the outcome belongs to the new request.
         if isinstance(step, s.Get | s.Share) and (copy.request is step.request or not _is_open(copy.request)):
@@ -441,6 +442,15 @@ class Reconciler:
             # The user has to fix something, so there is no point in retrying quickly.
             seconds = timings.rescan_seconds
         live.failures[type(step)] = s.Failure(step, status, time.monotonic() + seconds, count)
+
+
+def _log_status(live: LiveCopy, status: s.Status) -> None:
+    """Log when a working copy stops syncing for a new reason, and when it is up to date again."""
+    is_passing = status.state is SyncState.SYNCING or status.code in ("starting", "scanning", "unpublished")
+    if not is_passing and status.code != live.logged_code:
+        live.logged_code = status.code
+        reason = f" ({status.code}): {status.message}" if status.message else ""
+        routine_log.info("%s is %s%s", subject_of(live.copy), status.state, reason)
 
 
 def _is_open(request: GetRequest | ShareRequest | None) -> bool:

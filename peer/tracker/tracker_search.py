@@ -68,7 +68,7 @@ class TrackerSearch:
             urls, self._ca, cluster.node_keys, partial(self._is_successor, cluster)
         )
         if status is not None:
-            log.info("the tracker %s has moved to %s", status.node, ", ".join(status.addresses))
+            log.info("found the tracker %s at %s", status.node, ", ".join(status.addresses))
             await self._client.update_from_status(status)
         return status is not None
 

@@ -7,7 +7,6 @@ the response is lost, the `Resend` and `Confirm` steps find out what happened.
 from __future__ import annotations
 
 import asyncio
-import logging
 import time
 from contextlib import suppress
 from dataclasses import dataclass
@@ -29,7 +28,7 @@ from peer.storage.plan import target_entries
 from peer.storage.staging import sync_new_files
 from peer.storage.store import Store
 from peer.sync import errors
-from peer.sync.change_log import log_publish, subject_of
+from peer.sync.change_log import log_publish, routine_log, subject_of
 from peer.sync.planning import next_version
 from peer.sync.planning.situation import Confirm, Resend, Situation
 from peer.sync.publish.retention import Retention
@@ -41,8 +40,6 @@ from peer.sync.state.relocation import advance_marker
 from peer.tracker.agent import TrackerAgent
 from state_machine import limits
 from trimaran.errors import TrimaranError
-
-log = logging.getLogger("trimaran.peer.sync")
 
 # Operating systems write changed files to the disk within about half a minute. Younger files need an fsync.
 UNSYNCED_SECONDS: Final = 120.0
@@ -285,7 +282,7 @@ def _log_version(copy: WorkingCopy, version: t.FileView, updates: RowChanges) ->
     reason = "because of local changes" if pending.is_automatic else "for `share`"
     if pending.is_merge:
         reason = "to merge changes that the group's version lacked"
-    log.info("published %s@%d %s", copy.label, version.version, reason)
+    routine_log.info("published %s@%d %s", copy.label, version.version, reason)
     log_publish(subject_of(copy, f"@{version.version}"), updates, pending.carried)
 
 

@@ -80,17 +80,17 @@ class UpdateJob:
         return self.live.copy
 
     def _describe(self) -> str:
-        """Name the version and its authors for the log. Those include the authors of any skipped versions."""
+        """Name the version for the log, with the authors of all changes since the base as far as they are known."""
         base, version = self.copy.base, self.version
-        history = self.live.view.history(self.copy.share_id) or ()
-        skipped = (listed for listed in history if base and base.version < listed.version < version.version)
-        authors = format_names(sorted({listed.shared_by for listed in (*skipped, version)}))
-        since = (
-            f", after @{base.version}"
-            if base and base.version not in (version.version, version.version - 1)
-            else ""
-        )
-        return subject_of(self.copy, f"@{version.version} (by {authors}{since})")
+        if base is None or version.version <= base.version + 1:
+            origin = f"{'restored' if version.is_restore else 'published'} by {version.shared_by}"
+        else:
+            history = self.live.view.history(self.copy.share_id) or ()
+            skipped = [listed for listed in history if base.version < listed.version < version.version]
+            authors = format_names(sorted({listed.shared_by for listed in (*skipped, version)}))
+            others = " and possibly others" if len(skipped) < version.version - base.version - 1 else ""
+            origin = f"all changes since @{base.version}, by {authors}{others}"
+        return subject_of(self.copy, f"@{version.version} ({origin})")
 
     def may_reuse_unlisted(self, path: str) -> bool:
         """Whether the version may reuse the local file at a path, although its own versions have left the history.

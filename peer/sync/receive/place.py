@@ -6,7 +6,6 @@ Each batch saves its rows together with the base and the outstanding paths, so a
 from __future__ import annotations
 
 import asyncio
-import logging
 import time
 from dataclasses import dataclass, field
 from itertools import islice
@@ -26,7 +25,7 @@ from peer.storage.threads import FileThreads, OnRead
 from peer.storage.trash import Trash
 from peer.storage.update import Outcome, Updater
 from peer.sync import errors
-from peer.sync.change_log import log_update
+from peer.sync.change_log import log_update, routine_log
 from peer.sync.private_paths import ignores_of
 from peer.sync.receive.guards import blocked_private_paths, fits_issue_limit
 from peer.sync.receive.job import OutdatedPlanError, UpdateJob, Work, unchanged_files, unplaced_content
@@ -36,8 +35,6 @@ from peer.sync.state.copies import WorkingCopies
 from peer.sync.state.relocation import advance_marker
 from peer.tracker.agent import TrackerAgent
 from trimaran.errors import ConflictError, TrimaranError
-
-log = logging.getLogger("trimaran.peer.sync")
 
 PLANS_MAX: Final = 4  # The most plans that one step applies, if the local files keep changing.
 # These paths are skipped on purpose. Any other issue leaves the update incomplete, so that it is retried.
@@ -245,7 +242,7 @@ class Placer:
         if failed:
             sqlite_files.raise_if_waiting(work.issues)
             raise errors.not_all_written(live.copy, skipped_count)
-        log.info("downloaded %s@%d for `get`", job.copy.label, job.version.version)
+        routine_log.info("downloaded %s@%d for `get`", job.copy.label, job.version.version)
         live.finish_request(job.result)
 
     async def _finish_sync(
@@ -264,4 +261,4 @@ class Placer:
             path, issue = next(iter(failed.items()))
             total = f" ({skipped_count} paths are not synced)" if skipped_count > 1 else ""
             raise ConflictError(f"{path}: {issue.message}{total}", code=issue.code)
-        log.info("synced %s@%d", label, job.version.version)
+        routine_log.info("synced %s@%d", label, job.version.version)

@@ -79,6 +79,7 @@ class LiveCopy:
     download: Download | None = None  # The download of the running step, if it has one.
     claimed_bytes: int = 0  # The part of the folder's quota that the running download will use.
     failures: dict[type, Failure] = field(default_factory=dict)  # The latest failure of each type of step.
+    logged_code: str = ""  # The code of the status that the log has last given.
     # Rises when a download is cut off before it has received anything, and falls otherwise.
     interruptions: int = 0
     busy_head: tuple[int, float] = (0, 0.0)  # The id of the latest busy head, and when it was first seen.

@@ -8,10 +8,13 @@ from pathlib import Path
 
 import pytest
 
+import trimaran
+from peer.daemon.log import ROUTINE_LINES_AT_ONCE, ROUTINE_LINES_PER_SECOND
 from testkit.cli_users import Person
 from testkit.files import write
 from testkit.network.ports import free_base_port
 from testkit.processes import wait_until
+from trimaran import __version__
 
 Team = tuple[Person, Person]
 WAIT_SECONDS_MAX = 300
@@ -58,21 +61,30 @@ def test_the_log_says_why_each_file_has_changed(team: Team) -> None:
     line_with(ben, "the daemon of Trimaran", "starts")
     line_with(ben, "receiving events from tracker https://")
     line_with(ben, "the path to peer", "is direct")
-    line_with(ben, "crew/work@1 (by ana)", "added 4 paths", "'work/plan.txt'")
+    line_with(ben, f"of ana runs Trimaran {__version__}")
+    line_with(ben, "crew/work@1 (published by ana)", "added 4 paths", "'work/plan.txt'")
 
     ben.answer("sync", "pause", "crew/work")
+    line_with(ben, "crew/work in", "is paused")
     write(work_of(ben), {"plan.txt": "Ben's", "draft.txt": "Ben's draft"})
     write(work_of(ana), {"plan.txt": "Ana's", "notes.txt": "second", "old.txt": None, "draft.txt": None})
     line_with(ana, "published the deletion", "'work/old.txt'")
     line_with(ana, "this device has added or changed", "'work/notes.txt'")
     ben.answer("sync", "resume", "crew/work")
-    line_with(ben, "(by ana", "replaced 1 path with the content of this version", "'work/notes.txt'")
-    line_with(ben, "(by ana", "deleted 1 path that this version does not have", "'work/old.txt'")
+    line_with(ben, "by ana", "replaced 1 path with the content of this version", "'work/notes.txt'")
+    line_with(ben, "by ana", "deleted 1 path that this version does not have", "'work/old.txt'")
     line_with(
-        ben, "conflict copy, because this device and the group have both changed", "'work/plan.conflict-ben"
+        ben,
+        "conflict copy, because this device and the group have both changed",
+        "'work/plan.txt -> work/plan.conflict-ben",
     )
     line_with(ben, "kept 1 path that this version does not have, because of local edits", "'work/draft.txt'")
-    line_with(ana, "(by ben", "as a conflict copy, which another device made", "'work/plan.conflict-ben")
+    line_with(
+        ana,
+        "by ben",
+        "as a conflict copy, which another device made",
+        "'work/plan.txt -> work/plan.conflict-ben",
+    )
 
     write(work_of(ben), {".env": "TOKEN=1"})
     line_with(ben, "not publishing 1 path until the user acts (secrets", "'work/.env'")
@@ -81,6 +93,17 @@ def test_the_log_says_why_each_file_has_changed(team: Team) -> None:
 
     ana.answer("restore", "crew/work@1/notes.txt")
     line_with(ana, "published crew/work@", "for `restore`")
+    line_with(ben, "(restored by ana)", "replaced", "'work/notes.txt'")
+
+    ben.answer("sync", "pause", "crew/work")
+    write(work_of(ben), {"notes.txt": None})
+    write(work_of(ana), {"notes.txt": "third", "-----BEGIN PRIVATE KEY-----": "", "visible.txt": ""})
+    line_with(ana, "added or changed", "'work/visible.txt'")
+    ben.answer("sync", "resume", "crew/work")
+    line_with(ben, "undid the local deletion of 1 path, because the group has changed", "'work/notes.txt'")
+
+    work_of(ben).rename(ben.home.with_name("elsewhere"))
+    line_with(ben, "is skipped (deleted-locally)")
 
 
 def test_one_setting_shows_the_planners_steps_without_a_restart(team: Team) -> None:
@@ -124,3 +147,22 @@ def test_a_large_batch_is_summarized(team: Team, count: int) -> None:
     for person in team:
         print(f"{count} files: {len(log_of(person))} bytes of log in {person.home}")
         assert len(log_of(person)) < count * 50  # That is 1 MB for 20,000 files.
+
+
+@pytest.mark.ci_cases("400")
+@pytest.mark.parametrize("count", [400, 2_000])
+def test_the_routine_lines_of_many_small_shares_are_limited(team: Team, count: int) -> None:
+    ana, ben = team
+    ana.answer("group", "create", "many")
+    ben.answer("join", ana.answer("invite", "create", "many")["link"])
+    source = write(ana.home.with_name("many"), {f"{number}.txt": str(number) for number in range(count)})
+    started_at = time.monotonic()
+    with trimaran.connect(ana.home) as client:
+        for file in source.iterdir():
+            client.share(file, "many")
+    ben.answer("sync", "add", "many", str(ben.home.with_name("many")))
+    until(lambda: len(list(ben.home.with_name("many").glob("*.txt"))) == count, "all shares")
+    lines_max = ROUTINE_LINES_AT_ONCE + (time.monotonic() - started_at) * ROUTINE_LINES_PER_SECOND + 50
+    for person in team:
+        print(f"{count} shares: {len(log_of(person))} bytes of log in {person.home}")
+        assert len(log_of(person).splitlines()) < lines_max
