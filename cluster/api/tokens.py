@@ -17,6 +17,7 @@ import jwt
 import msgspec
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
+from jwt.algorithms import OKPAlgorithm
 from msgspec import Struct
 
 from trimaran.structs import FrozenStruct
@@ -109,7 +110,12 @@ def sign_token(claims: Claims, key: Ed25519PrivateKey, key_id: str) -> str:
         "iat": claims.issued_at_ms // 1000,
         "exp": claims.expires_at_ms // 1000,
     }
-    return jwt.encode(payload, key, algorithm=ALGORITHM, headers={"kid": key_id})
+    return jwt.encode(payload, _as_jwk(key), algorithm=ALGORITHM, headers={"kid": key_id})
+
+
+def _as_jwk(key: Ed25519PrivateKey | Ed25519PublicKey) -> jwt.PyJWK:
+    """Convert a key to a JSON Web Key (RFC 8037), which every supported release of PyJWT accepts without a warning."""
+    return jwt.PyJWK.from_json(OKPAlgorithm.to_jwk(key), ALGORITHM)
 
 
 def verify_token(token: str, keys: Mapping[str, VerifyingKey], now_ms: int) -> Claims:
@@ -160,7 +166,7 @@ def _signed_payload(token: str, public_key: bytes) -> _TokenPayload:
     try:
         decoded = jwt.decode(
             token,
-            Ed25519PublicKey.from_public_bytes(public_key),
+            _as_jwk(Ed25519PublicKey.from_public_bytes(public_key)),
             algorithms=[ALGORITHM],
             # `verify_token` checks the times, with the caller's clock and more precise errors.
             options={

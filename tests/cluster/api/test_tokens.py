@@ -12,6 +12,7 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from hypothesis import given
 from hypothesis import strategies as st
+from jwt.algorithms import OKPAlgorithm
 
 from cluster.api.tokens import (
     Claims,
@@ -107,7 +108,12 @@ def test_header_cannot_select_the_algorithm() -> None:
 )
 def test_claims_of_wrong_types_are_malformed_even_when_signed(change: dict[str, object]) -> None:
     good = jwt.decode(TOKEN, options={"verify_signature": False})
-    signed = jwt.encode(good | change, KEY, algorithm="EdDSA", headers={"kid": "n1-a"})
+    signed = jwt.encode(
+        good | change,
+        jwt.PyJWK.from_json(OKPAlgorithm.to_jwk(KEY)),
+        algorithm="EdDSA",
+        headers={"kid": "n1-a"},
+    )
     assert fault(signed) is TokenFault.MALFORMED
 
 
