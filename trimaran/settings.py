@@ -71,7 +71,7 @@ SETTINGS: Final = {
         parse_size, "50G", "Space for the versions that cached_path returns; 0 is unlimited."
     ),
     "notifications": Setting(parse_boolean, "true", "Show a desktop notification when you are needed."),
-    "log_level": Setting(parse_log_level, "info", "What peer.log records: warning, info or debug."),
+    "log_level": Setting(parse_log_level, "info", "What peer.log records: error, warning, info or debug."),
     "compress": Setting(parse_compression, "auto", "Compress pieces: auto, always or never."),
     "link_listen": Setting(parse_address, "", "HOST:PORT on which public links are served."),
     "link_url": Setting(parse_url_setting, "", "The base URL of public links, if not this device's address."),

@@ -129,8 +129,9 @@ def parse_compression(text: str) -> str:
 
 
 def parse_log_level(text: str) -> str:
-    if text not in ("warning", "info", "debug"):
-        raise usage_error(f"“{text}” is not a log level.", "Write warning, info or debug.")
+    # A tracker reads the same environment variable, so each of its levels must be valid here.
+    if text not in ("error", "warning", "info", "debug"):
+        raise usage_error(f"“{text}” is not a log level.", "Write error, warning, info or debug.")
     return text
 
 

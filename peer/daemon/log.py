@@ -20,6 +20,7 @@ from io import TextIOWrapper
 from pathlib import Path
 
 from cluster.api.safe_logs import SafeFormatter
+from trimaran.errors import UsageError
 from trimaran.home import DAEMON_LOG
 from trimaran.settings import HomeOptions
 
@@ -94,11 +95,16 @@ def logging_in_background() -> Iterator[None]:
 
 
 def apply_log_level(options: HomeOptions) -> None:
-    """Apply the setting `log_level` to Trimaran's own loggers. Blocks. Raises `UsageError`.
+    """Apply the setting `log_level` to Trimaran's own loggers. Blocks.
 
     Libraries stay at WARNING, because their other messages may quote requests.
     """
-    logging.getLogger("trimaran").setLevel(options.entries()["log_level"].parse().upper())
+    logger = logging.getLogger("trimaran")
+    try:
+        logger.setLevel(options.entries()["log_level"].parse().upper())
+    except UsageError as error:  # The daemon must start, because `config` needs it to correct the setting.
+        logger.setLevel(logging.INFO)
+        logger.warning("logging at the level info: %s", error)
 
 
 @contextmanager

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 import trimaran
+from cluster.node.config import LOG_LEVELS
 from peer.daemon.log import ROUTINE_LINES_AT_ONCE, ROUTINE_LINES_PER_SECOND
 from testkit.cli_users import Person
 from testkit.files import write
@@ -166,3 +167,16 @@ def test_the_routine_lines_of_many_small_shares_are_limited(team: Team, count: i
     for person in team:
         print(f"{count} shares: {len(log_of(person))} bytes of log in {person.home}")
         assert len(log_of(person).splitlines()) < lines_max
+
+
+def test_a_mistyped_level_can_be_corrected(tmp_path: Path) -> None:
+    ana = Person(tmp_path / "home")
+    ana.answer("config", "log_level", "debug")
+    ana.answer("stop")
+    (ana.home / "config.toml").write_text('log_level = "loud"\n')
+    ana.answer("config", "log_level", "info")
+
+
+@pytest.mark.parametrize("level", LOG_LEVELS)
+def test_each_level_of_a_tracker_is_accepted_in_the_environment(tmp_path: Path, level: str) -> None:
+    Person(tmp_path / "home", variables={"TRIMARAN_LOG_LEVEL": level}).answer("config")
