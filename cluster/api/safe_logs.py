@@ -15,9 +15,9 @@ _SECRET: Final = re.compile(
       \beyJ[\w.-]{16,}                                      # a token
     | -----BEGIN[A-Z ]*PRIVATE[ ]KEY----- (?: \\[rn] | [\sA-Za-z0-9+/=] )*  # a key, which may be quoted
     | (?<=://) [^\s/]{1,1024} (?=@)                         # the user and the password in a URL
+    | (?<=/s/) [\w-]{22,}                                   # a public link
     | (?P<before>
-          /s/                                               # a public link
-        | Bearer[ ]                                         # the web UI's token
+          Bearer[ ]                                         # the web UI's token
         | /\#                                               # the web UI's login code
         | trimaran-\w{1,16}:                                # an invite or an access key
         | trimaran:[^\s/]{0,1024}/                          # a send link

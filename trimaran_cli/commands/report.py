@@ -42,6 +42,7 @@ _HOOK_OUTPUT: Final = re.compile(
 )
 # An account invite has no prefix. The ids of clusters and machines look the same, and a report does not need them.
 _ACCOUNT_INVITE: Final = re.compile(r"\b[0-9a-f]{32}\b")
+_URL_SETTINGS: Final = ("trackers", "advertise", "link_url")
 _PROXY_VARIABLES: Final = ("HTTPS_PROXY", "ALL_PROXY", "NO_PROXY")
 
 
@@ -174,11 +175,16 @@ def _recent_lines(path: Path) -> str:
     """Return the end of a log, which may begin in its rotated predecessor. Raises `OSError`."""
     data = b""
     for part in (path.with_name(f"{path.name}.1"), path):
-        with suppress(FileNotFoundError), part.open("rb") as file:
+        with suppress(FileNotFoundError), open(part, "rb", opener=_open_without_following) as file:
             file.seek(max(0, part.stat().st_size - 2 * LOG_BYTES_MAX))
             data += file.read(2 * LOG_BYTES_MAX)
     # A secret that is cut off at its start is not recognized, so much more is redacted than is kept.
     return _redact(data.decode(errors="replace"))[-LOG_BYTES_MAX:]
+
+
+def _open_without_following(path: str, flags: int) -> int:
+    """Open a log. The home's owner, who may not be the caller, could have put a link or a pipe in its place."""
+    return os.open(path, flags | os.O_NOFOLLOW | os.O_NONBLOCK)
 
 
 def _format(content: object) -> str:
@@ -190,13 +196,19 @@ def _format(content: object) -> str:
 
 def _redact_values(value: Any) -> Any:
     if isinstance(value, dict):
-        return {
-            key: _OMITTED if key in _HOOK_FIELDS and item else _redact_values(item)
-            for key, item in value.items()
-        }
+        return {key: _redact_field(key, item) for key, item in value.items()}
     if isinstance(value, list | tuple):
         return [_redact_values(item) for item in value]
     return _redact(value) if isinstance(value, str) else value
+
+
+def _redact_field(key: str, value: Any) -> Any:
+    if key in _HOOK_FIELDS and value:
+        return _OMITTED
+    if key in _URL_SETTINGS and isinstance(value, str) and "@" in value:
+        # A password may contain any character, so only the end of the user information is certain.
+        return _redact(f"{_OMITTED}@{value.rpartition('@')[2]}")
+    return _redact_values(value)
 
 
 def _redact(text: str) -> str:

@@ -101,7 +101,7 @@ def test_the_report_has_no_credential(tmp_path: Path) -> None:
             with (ana.home / name).open("a") as log:
                 log.write(quoted)
         ana.variables["TRIMARAN_KEY"] = links["access key"]
-        ana.variables["TRIMARAN_LINK_URL"] = f"https://ana:{planted['URL password']}@files.example"
+        ana.variables["TRIMARAN_LINK_URL"] = f"https://ana:{planted['URL password']} x@files.example"
         report = report_of(ana)
     finally:
         sender.kill()
@@ -169,3 +169,9 @@ def test_the_report_replaces_nothing(tmp_path: Path) -> None:
         assert user.rejection("report", "-o", output)[0] == 2
     assert (tmp_path / "notes").read_text() == "mine"
     assert user.answer("report", "-o", "report.txt") == {"path": str(tmp_path / "report.txt")}
+
+
+def test_the_report_follows_no_link_in_place_of_a_log(user: Person, tmp_path: Path) -> None:
+    (user.home / "crash-1.log").symlink_to(write(tmp_path, private="not for the report") / "private")
+    os.mkfifo(user.home / "crash-2.log")
+    assert "not for the report" not in report_of(user)
