@@ -71,10 +71,10 @@ UNUSABLE_MANIFEST_CODES: Final = ("bad-manifest", "upgrade-needed")
 def bad_manifest(file: t.FileView | Entry, error: ValueError) -> TrimaranError:
     if isinstance(error, LaterFormatError):
         # Any editor can claim a later format, so the message also says how to do without that version.
-        author = file.shared_by if isinstance(file, t.FileView) else "its author"
+        by_author = f" by {file.shared_by}" if isinstance(file, t.FileView) else ""
         go_back = command_line("restore", share_label(file), previous=True)
         return ConflictError(
-            f"{share_label(file)} was published by {author} with a later release than this one ({__version__}). Nothing was "
+            f"{share_label(file)} was published{by_author} with a later release than this one ({__version__}). Nothing was "
             f"written. To receive it, upgrade Trimaran. If there is no later release, an editor can undo it: {go_back}",
             code="upgrade-needed",
         )

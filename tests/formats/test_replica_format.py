@@ -15,6 +15,7 @@ from peer.replica.directory import (
     Owner,
     PlainFiles,
     ShareRecord,
+    migrate,
     read_owner,
     read_records,
     take_ownership,
@@ -76,6 +77,7 @@ def test_a_version_is_exported_from_the_golden_replica(golden: Path, tmp_path: P
     folder, output = tmp_path / "replica", tmp_path / "output"
     extract(golden / "replica.txt", folder)
     assert read_owner(folder) == Owner(group_key="crew/4", peer_id=PEER_ID)
+    migrate(folder)
     (record,) = read_records(folder)
     assert (record.share_id, record.name, record.versions) == (8, "plans", [VERSION])
     assert (record.object_count, record.unevictable) == (3, {MANIFEST.files[0].file_hash})

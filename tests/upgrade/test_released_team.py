@@ -15,10 +15,11 @@ from testkit.upgrades.team import Member, running_team, upgrade_team, wait_for
 from trimaran import __version__
 
 pytestmark = pytest.mark.timeout(1200)
+LATEST_RELEASE = list(RELEASED_COMMITS)[-1]
 
 
 # In these two cases, each kind of process talks to each kind of the other release.
-@pytest.mark.ci_cases("1.0.0-servers-peers first", "1.0.0-laptop-trackers first")
+@pytest.mark.ci_cases(f"{LATEST_RELEASE}-servers-peers first", f"{LATEST_RELEASE}-laptop-trackers first")
 @pytest.mark.parametrize("trackers_first", [True, False], ids=["trackers first", "peers first"])
 @pytest.mark.parametrize("has_servers", [True, False], ids=["servers", "laptop"])
 def test_the_team_works_in_every_mixed_state(

@@ -59,8 +59,10 @@ def start_daemon(
             output = _launch(msgspec.json.encode(options), log, environment)
             outcome = msgspec.json.decode(output, type=Result | Failure)
         except (OSError, subprocess.TimeoutExpired, msgspec.DecodeError) as error:
+            is_migrating = lock_holder(home) is not None and HOME_FORMAT.check(home) < HOME_FORMAT.current
+            state = "is still migrating the home, so try again later" if is_migrating else "did not start"
             raise TrimaranError(
-                "The daemon did not start. Nothing was done.",
+                f"The daemon {state}. Nothing was done.",
                 code="not-started",
                 hint=f"Its log is {home / BACKGROUND_LOG}.",
             ) from error
