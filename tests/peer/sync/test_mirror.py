@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import shutil
 from pathlib import Path
@@ -217,9 +218,11 @@ async def test_a_local_change_is_noticed_without_a_periodic_scan(
 async def test_an_undone_change_is_logged(
     devices: Devices, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
+    caplog.set_level(logging.INFO, "trimaran.peer")
     ana, ben = await devices.add("ana"), await devices.add("ben")
     await ana.share(write(tmp_path / "model", MODEL))
     await ben.sync.add("boats", tmp_path / "crew", mode="mirror")
     await ana.rollout("boats/model", wait=True, expect=1, timeout_seconds=60)
+    caplog.clear()
     (tmp_path / "crew/model/weights/a").unlink()
     await until(lambda: "model/weights/a" in caplog.text)
