@@ -16,8 +16,9 @@ CHANGES = {
     "stored record": (
         Patch(
             "peer/home/records.py",
-            "FolderConfig(FolderOptions,",
-            "FolderConfig(FolderOptions, rename={'quota_bytes': 'quota'},",
+            "FolderConfig(FolderOptions, frozen=True, kw_only=True):",
+            "FolderConfig(FolderOptions, frozen=True, kw_only=True, rename={'quota_bytes': 'quota'}):\n"
+            "    quota_bytes: int = 0",
         ),
         "the upgrade has changed options",
     ),
