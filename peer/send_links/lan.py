@@ -18,7 +18,8 @@ from zeroconf import Error, ServiceStateChange
 from zeroconf.asyncio import AsyncServiceBrowser, AsyncServiceInfo, AsyncZeroconf
 
 from cluster.api.network.addresses import host_and_port
-from cluster.api.network.lan import SERVICE
+from cluster.api.network.lan import SERVICE, open_mdns
+from cluster.api.network.own_addresses import private_interfaces
 from peer.send_links.keys import SendLinkKeys
 from peer.send_links.peer_search import Found
 from peer.tracker.local_addresses import LocalAddresses, peer_url
@@ -35,7 +36,7 @@ async def search_lan(keys: SendLinkKeys, own_addresses: Callable[[], list[str]],
     """Publish this peer in the local network, and look for others. This is a `DiscoveryMethod`."""
     while True:
         try:
-            async with AsyncZeroconf() as mdns:
+            async with open_mdns(private_interfaces()) as mdns:
                 await _visit_until_change(mdns, keys, own_addresses, found)
         # `RuntimeError` means that the device has no network.
         except (OSError, RuntimeError, Error) as error:
