@@ -13,7 +13,7 @@ PYTEST := $(BIN)/python -m pytest -n $(JOBS)
 # Tests start thousands of Python processes. With this variable set, each would recompile the product.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help setup lock demo lint lint-web docs test test-tools test-slow test-long test-upgrade test-wheel test-deploy test-all chaos campaign bench clean
+.PHONY: help setup lock audit demo lint lint-web docs test test-tools test-slow test-long test-upgrade test-wheel test-deploy test-all chaos campaign bench clean
 .NOTPARALLEL:
 
 help: ## List the targets.
@@ -65,6 +65,13 @@ test-deploy: $(VENV)/hosts/.root $(VENV)/hosts/.wheels ## Run the deployment gui
 
 chaos: setup ## Inject faults into a real cluster and check its history (3 minutes). SEED=n repeats a run.
 	$(BIN)/python -m chaos_tests.run smoke $(if $(SEED),--seed $(SEED))
+
+AUDIT := uvx pip-audit --strict --no-deps --disable-pip --requirement
+audit: ## Look for known vulnerabilities in the locked and in the oldest allowed dependencies (needs uv and the internet).
+	$(AUDIT) requirements.lock
+	@mkdir -p build
+	uv pip compile --quiet --resolution lowest-direct --python-version 3.11 --all-extras pyproject.toml -o build/oldest.txt
+	$(AUDIT) build/oldest.txt
 
 test-all: lint lint-web docs test test-slow test-wheel chaos ## Run everything that CI runs.
 

@@ -1,4 +1,4 @@
-# Runs what CI cannot: the long tests, the deployment guides, and a check against dependencies that were released since the last commit.
+# Runs what CI cannot: the long tests, the deployment guides, and checks against the releases and the vulnerabilities of dependencies that were published since the last commit.
 # After editing this file, check it with actionlint.
 name: Scheduled
 
@@ -60,3 +60,17 @@ jobs:
       - run: pip install uv
       - run: make lock ARGS=--upgrade
       - run: make test
+
+  audit:
+    name: Known vulnerabilities of the dependencies
+    runs-on: ubuntu-latest
+    timeout-minutes: 15
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.11"
+      - run: pip install uv
+      - run: make audit
