@@ -18,6 +18,7 @@ from peer.sync.exec_hooks.hooks import Hooks
 from peer.sync.planning.situation import Publish, RunHook
 from peer.sync.state.copies import WorkingCopies
 from peer.sync.status.folders import FolderReports, FolderShare
+from peer.sync.status.public_reasons import UNAVAILABLE_FOLDER, public_reason
 from peer.sync.status.reporter import GroupSyncStatus, Reporter, ShareStatus
 from peer.sync.top_level.discovery import TopLevel
 from peer.tracker.agent import TrackerAgent
@@ -128,9 +129,8 @@ class Rollout:
         if view is None or view.lost_reason or not folders:
             self._reporter.set_report(group, None)
             return
-        if reason := next(filter(None, map(self._top_level.unavailable.get, folders)), ""):
-            failure = f"the synced folder is unavailable ({reason})"
-            self._reporter.set_report(group, GroupSyncStatus(view.revision, {}, failure=failure))
+        if any(folder in self._top_level.unavailable for folder in folders):
+            self._reporter.set_report(group, GroupSyncStatus(view.revision, {}, failure=UNAVAILABLE_FOLDER))
             return
 
         found: dict[int, tuple[SyncStatus, str]] = {}
@@ -150,22 +150,17 @@ class Rollout:
         self._reporter.set_report(group, GroupSyncStatus(view.revision, shares, has_patterns))
 
     def _summarize(self, folder: FolderConfig, share: FolderShare) -> tuple[SyncStatus, str]:
-        """Map the local status of a share to the status and the reason that are reported.
-
-        Every member of the group can read the reason, so it must not reveal private paths.
-        """
+        """Map the local status of a share to the status and the reason that every member can read."""
         _, _, live, status, has_arrived = share
-        reason = status.message.replace(folder.path, "FOLDER")
+        reason = public_reason(status).replace(folder.path, "FOLDER")
         if status.code == "deleted-locally":
-            return "failed", "deleted on that device"
+            return "failed", reason
         if status.state is SyncState.PAUSED:
             return ("done", "") if has_arrived and not folder.command else ("failed", "syncing is paused")
-        if status.code == "synced-elsewhere":
-            return "unwanted", "it shares this version itself"
         if status.state is SyncState.SKIPPED:
             return "unwanted", reason
 
-        # These messages name a private file.
+        # A private file does not delay a rollout, unless the version needs its path.
         if status.code in ("secrets", "other-spelling", "ignore-file", "not-shareable", "unreadable"):
             return ("done", "") if has_arrived else ("failed", "a local file is in the way")
         if status.state is SyncState.BLOCKED:
@@ -174,7 +169,7 @@ class Rollout:
             if live.copy.id in self._hooks.running:
                 return "fetching", "the command is still running"
             return "fetching", "waiting for an earlier command"
-        # Unpublished local changes do not delay a rollout, and their file names are not reported.
+        # Unpublished local changes do not delay a rollout.
         is_publishing = live is not None and (isinstance(live.step, Publish) or status.code == "unpublished")
         if status.state is SyncState.UP_TO_DATE or (is_publishing and has_arrived):
             return "done", ""

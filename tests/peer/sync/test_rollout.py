@@ -13,14 +13,19 @@ from typing import Any
 import msgspec
 import pytest
 
+from cluster.api import types as t
+from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
 from cluster.client.failover import Failover
 from peer.sync.exec_hooks import hook_process
+from peer.sync.status.public_reasons import NO_SOURCE
 from peer.sync.status.reporter import GroupSyncStatus, ShareStatus
 from peer.sync.status.rollout import DebouncedReason
 from state_machine import limits
 from testkit.files import arrives, write
+from testkit.logins import peer_of
 from testkit.peers.devices import Device, Devices, fails, fast
+from testkit.tls import ca_file
 from testkit.trackers.in_memory import file_body, stop_node
 from testkit.waiting import eventually, until
 from trimaran.reports import Rollout
@@ -143,7 +148,7 @@ async def test_a_failed_hook_is_reported_and_retried_and_does_not_block_the_next
     (crew / "plan.odt").write_text("mine")
     await fails("integrity", ben.verify("boats/plan.odt"))
     await until_rollout(ana, lambda report: report.failed)
-    assert (await fails("rollout-failed", wait(ana))).details[0].endswith(": plan.odt")
+    assert (await fails("rollout-failed", wait(ana))).details[0].endswith(": it has local changes")
     await ben.sync.add("boats", crew, mode="receive-only", exclude=["*.odt"])
     await publish(ana, plan, "fourth")
     await fails("no-syncing-devices", wait(ana))
@@ -230,12 +235,35 @@ async def test_neither_waiting_shares_nor_a_lost_leader_disturb_a_rollout(
     trackers.cluster.elect("n2")
     assert (await waiting).done == 1
     assert [(await ana.rollout(f"boats/{name}")).fetching for name in ("junk0", "junk32")] == [1, 1]
-    (held,) = (
-        skipped
-        for skipped in (await ben.until_skipped("junk32", "no-peers")).skipped
-        if skipped.name == "junk32"
-    )
-    await until_rollout(ana, lambda report: report.devices[0].reason == held.reason, "junk32")
+    await ben.until_skipped("junk32", "no-peers")
+    await until_rollout(ana, lambda report: report.devices[0].reason == NO_SOURCE, "junk32")
+
+
+@pytest.mark.parametrize("is_open", [True, False])
+async def test_a_member_does_not_learn_what_listens_at_an_address(
+    devices: Devices, tmp_path: Path, is_open: bool
+) -> None:
+    ana = await devices.add("ana", timings=fast(status_report_seconds=0.2))
+    service = await asyncio.start_server(lambda _, writer: writer.close(), "127.0.0.1")
+    address = f"127.0.0.1:{service.sockets[0].getsockname()[1]}"
+    async with service:
+        if not is_open:
+            service.close()
+        ben = await devices.add("ben")
+        await ben.limit(upload=20_000)
+        (tmp_path / "bait").write_bytes(os.urandom(5 << 20))
+        await ben.share(tmp_path / "bait")
+        await ana.sync.add("boats", tmp_path / "crew", mode="receive-only")
+        await ana.until_sync(lambda folder: folder.missing)
+        (version,) = await ben.log("boats/bait")
+        await ben.stop()
+        eve = await devices.register("eve")
+        bait = t.SwarmUpdateBody(group="boats", name="bait", manifest_id=version.manifest_id, complete=True)
+        announcement = t.AnnounceBody(addresses=[f"https://{address}"], updates=[bait], whole=True)
+        async with TrackerClient([devices.trackers[0].url], ca=ca_file(), login=eve) as trackers:
+            await trackers.announce(peer_of(eve), announcement)
+        await ana.until_sync(lambda folder: any(address in share.reason for share in folder.skipped))
+        await until_rollout(ana, lambda report: report.devices[0].reason == NO_SOURCE, "bait")
 
 
 async def test_a_device_beyond_the_trackers_list_limit_still_syncs_and_seeds(
