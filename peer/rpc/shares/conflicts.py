@@ -12,6 +12,7 @@ from msgspec import Struct
 
 from peer.paths import conflict_original_path, path_in_share, permanent_copy_paths
 from peer.rpc.host import Host
+from peer.rpc.shares.new_paths import check_new_path
 from peer.storage.atomic import Tree, rename_new
 from peer.storage.index import Signature
 from peer.storage.trash import Trash
@@ -76,8 +77,11 @@ async def conflict_sides(host: Host, group: str, path: str) -> list[ConflictSide
 
 
 async def resolve_conflict(host: Host, live: LiveCopy, path: str, keep: Keep) -> None:
-    """Resolve a conflict that `find_conflict` has found, and move the losing file to the trash. Raises `OSError`."""
-    copy = live.copy
+    """Resolve a conflict that `find_conflict` has found, and move the losing file to the trash.
+
+    Raises `OSError`, and `DeniedError` if the conflict copy must not get its new path.
+    """
+    copy, folder, store = live.copy, live.synced_folder, (await host.engine()).store
     conflict_copy = str(Path(path).relative_to(copy.folder))
     original = conflict_original_path(conflict_copy)
     assert original is not None
@@ -91,7 +95,10 @@ async def resolve_conflict(host: Host, live: LiveCopy, path: str, keep: Keep) ->
             if keep == "both":
                 candidates = permanent_copy_paths(conflict_copy)
                 target = next(free for free in candidates if not os.path.lexists(copy.folder / free))
-            elif os.path.lexists(copy.folder / original):
+            # The group could put anything at the paths that the folder accepts, without a conflict.
+            allowed = folder.allow_unsafe if folder else ()
+            check_new_path(store, live, target, copy.folder / conflict_copy, allowed=allowed)
+            if keep == "copy" and os.path.lexists(copy.folder / original):
                 trash.put(copy, tree, original)
             rename_new(tree.at(conflict_copy), tree.at(target))
 

@@ -7,15 +7,15 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 from peer.errors import require_valid_name
-from peer.home.records import WorkingCopy
 from peer.paths import check_name, covering_path, parent_of, path_in_share
 from peer.rpc.host import Host
 from peer.rpc.shares.conflicts import change_files, keeping_private
+from peer.rpc.shares.new_paths import check_new_path
 from peer.rpc.shares.spooling import spool_upload
 from peer.storage import sqlite_files
 from peer.storage.atomic import PROCESS_UMASK, Tree, rename_new
 from peer.storage.trash import Trash, make_trash
-from peer.storage.unsafe_paths import first_unsafe_path, git_markers_above, reject_homes
+from peer.storage.unsafe_paths import reject_homes
 from peer.sync.private_paths import private_paths_of
 from peer.sync.state import metadata
 from peer.sync.state.copies import LiveCopy
@@ -49,7 +49,9 @@ async def save_into(
     Missing directories are created. An existing file goes to the trash. No symbolic link is followed.
     Raises `TrimaranError` and `OSError`.
     """
-    await _check_new_path(host, live.copy, path)
+    _check_names(path)
+    store, target = (await host.engine()).store, f"{live.copy.top}/{path}"
+    await asyncio.to_thread(check_new_path, store, live, target)  # This spares the user a useless upload.
     # The spool is in the metadata directory, so that a partial upload is never published.
     folder = live.synced_folder
     async with live.lock:
@@ -59,10 +61,9 @@ async def save_into(
     spooled = await spool_upload(
         copy.folder / copy.metadata, copy.group.name, Path(path).name, size_bytes, content, 0o666
     )
-    target = f"{copy.top}/{path}"
 
     def place(trash: Trash) -> None:
-        _reject_unsafe_path(copy, path)
+        check_new_path(store, live, target)
         with keeping_private(live, target), Tree(copy.folder) as tree, Tree(spooled.parent) as source:
             if (copy.folder / target).is_file():
                 trash.put(copy, tree, target)
@@ -77,11 +78,11 @@ async def save_into(
 
 async def create_directory(host: Host, live: LiveCopy, path: str, *, exist_ok: bool) -> None:
     """Create a directory and its parents inside a working copy. Raises `TrimaranError` and `OSError`."""
-    copy = live.copy
-    await _check_new_path(host, copy, path)
+    copy, store = live.copy, (await host.engine()).store
+    _check_names(path)
 
     def create(_: Trash) -> None:
-        _reject_unsafe_path(copy, path)
+        check_new_path(store, live, f"{copy.top}/{path}")
         if not exist_ok and Path(copy.path, path).exists():
             raise _exists_error(path)
         with Tree(Path(copy.path)) as tree:
@@ -110,8 +111,9 @@ async def move_path(host: Host, live: LiveCopy, path: str, new_path: str) -> Non
     copy, store, folder = live.copy, (await host.engine()).store, live.synced_folder
     if folder is None:
         raise _not_synced_error(path)
-    await _check_new_path(host, copy, path)
-    await _check_new_path(host, copy, new_path)
+    _check_names(path)
+    _check_names(new_path)
+    await asyncio.to_thread(reject_homes, host.home.folder, Path(copy.path, path))
     if covering_path(new_path, [path]):
         raise usage_error(f"{path} cannot be moved into itself. Nothing was changed.")
     source, target = f"{copy.top}/{path}", f"{copy.top}/{new_path}"
@@ -141,7 +143,7 @@ async def move_path(host: Host, live: LiveCopy, path: str, new_path: str) -> Non
                 code="unsafe-link",
                 hint="Move it in your file manager.",
             )
-        _reject_unsafe_path(copy, *(str(new_path / inner.relative_to(root)) for inner in moved))
+        check_new_path(store, live, target, root)
         for inner in filter(Path.is_file, moved):
             sqlite_files.require_closed(str(inner))
         try:
@@ -153,10 +155,9 @@ async def move_path(host: Host, live: LiveCopy, path: str, new_path: str) -> Non
     await change_files(host, live, move, f"moved {source!r} to {target!r} in the web UI")
 
 
-async def _check_new_path(host: Host, copy: WorkingCopy, path: str) -> None:
+def _check_names(path: str) -> None:
     for part in path.split("/"):
         require_valid_name(part, check_name)
-    await asyncio.to_thread(reject_homes, host.home.folder, Path(copy.path, path))
 
 
 def _exists_error(path: str) -> ConflictError:
@@ -166,14 +167,3 @@ def _exists_error(path: str) -> ConflictError:
 
 def _not_synced_error(path: str) -> NotFoundError:
     return NotFoundError(f"{path} is not synced on this device. Nothing was changed.", code="no-such-path")
-
-
-def _reject_unsafe_path(copy: WorkingCopy, *paths: str) -> None:
-    """Raise `DeniedError` for a new path that other programs act on. Blocks.
-
-    Hold the working copy's lock, so that concurrent requests cannot each add a part of a repository.
-    """
-    if unsafe := first_unsafe_path("share", [*paths, *git_markers_above(Path(copy.path), paths)]):
-        raise DeniedError(
-            f"Other programs act on {unsafe!r} automatically. Nothing was changed.", code="unsafe-path"
-        )

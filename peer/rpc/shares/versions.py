@@ -2,7 +2,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from pathlib import Path
 
 from msgspec.structs import replace
@@ -16,12 +16,13 @@ from peer.rpc.shares.files import show_file
 from peer.storage.ignores import is_rule_file
 from peer.storage.index import TrashRow
 from peer.storage.trash import ID_CHARS, Trash, location, may_hold_links
+from peer.storage.unsafe_paths import first_unsafe_new_path, has_unsafe_name
 from peer.sync.change_log import log_paths
 from state_machine import commands as c
 from state_machine.schema.timestamps import rfc3339
 from trimaran import reports as r
 from trimaran.client import Client
-from trimaran.errors import ConflictError, NotFoundError, TrimaranError, UsageError, usage_error
+from trimaran.errors import ConflictError, DeniedError, NotFoundError, TrimaranError, UsageError, usage_error
 from trimaran.hints import command_line
 from trimaran.rpc import files as declared
 from trimaran.rpc.sync import Sync
@@ -205,6 +206,9 @@ async def restore(host: Host, what: Path, to: Path | None) -> list[r.TrashEntry]
             restored.append(trash_entry(row, folder / inner))
         except FileExistsError:
             taken.append(replace(trash_entry(row), path=str(folder / inner), stays=True))
+        except DeniedError as error:
+            error.message += f" It stays in the trash; {len(restored)} others were restored."
+            raise
         except OSError as error:
             raise UsageError(
                 f"{folder / inner} cannot be written: {error.strerror}. It stays in the trash; {len(restored)} others were restored.",
@@ -228,15 +232,25 @@ async def _restore_entry(host: Host, row: TrashRow, folder: Path, path: str) -> 
     engine = await host.engine()
     copies = engine.sync.copies.at(str(folder / path.partition("/")[0]))
     live = next((live for live in copies if live.synced_folder is not None), None)
-    if live is None or not is_rule_file(path):
-        await asyncio.to_thread(engine.trash.restore, row, folder, path)
-        return
 
-    def restore_rules(trash: Trash) -> None:
-        with keeping_private(live, path):
+    def restore_entry(trash: Trash) -> None:
+        # The entry's own names were accepted when it arrived, but the entries beside it may have come later.
+        if unsafe := first_unsafe_new_path(folder, [path], has_unsafe_name):
+            raise DeniedError(
+                f"{folder / path} would be in a Git repository ({unsafe}), which can make Git run code.",
+                code="unsafe-path",
+                hint="Restore it alone into an empty folder, with --output.",
+            )
+        with keeping_private(live, path) if live and is_rule_file(path) else nullcontext():
             trash.restore(row, folder, path)
 
-    await change_files(host, live, restore_rules, f"restored the ignore file {path!r}")
+    if live is None:
+        await asyncio.to_thread(restore_entry, engine.trash)
+    elif is_rule_file(path):
+        await change_files(host, live, restore_entry, f"restored the ignore file {path!r}")
+    else:
+        async with live.lock:
+            await asyncio.to_thread(restore_entry, engine.trash)
 
 
 @handles(declared.Trash.empty)

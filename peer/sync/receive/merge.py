@@ -45,7 +45,7 @@ from peer.storage.store import Store
 from peer.storage.switch import cannot_switch
 from peer.storage.threads import OnRead
 from peer.storage.trash import Trash
-from peer.storage.unsafe_paths import first_unsafe_path, reject_homes
+from peer.storage.unsafe_paths import first_unsafe_new_path, reject_homes
 from peer.storage.untracked import untracked
 from peer.storage.update import DiskInspector
 from peer.sync import errors
@@ -229,8 +229,8 @@ class Merger:
                 may_overlap(str(copy.folder / path), other) for other in nested
             ):
                 return True
-            is_unsafe = first_unsafe_path("", [path_in_share(path)]) is not None or is_rule_file(path)
-            return is_unsafe or bool(covering_path(path, blocked)) or private_paths.is_private_file(path)
+            is_unsafe = first_unsafe_new_path(Path(copy.path), [path_in_share(path)]) or is_rule_file(path)
+            return bool(is_unsafe or covering_path(path, blocked)) or private_paths.is_private_file(path)
 
         label = conflict_label(copy.user, time.time())
         job.followed += follow_remote_moves(
