@@ -155,7 +155,11 @@ class Identity:
                 hint="Pass its file with --ca or TRIMARAN_CA.",
             )
         try:
-            self._contexts[make] = make(self._ca, self._home.certificate_file, self._home.key_file)
+            # Both are created now. After a rotation, the CA's file no longer has the CA that certified the other peers.
+            self._contexts = {
+                maker: maker(self._ca, self._home.certificate_file, self._home.key_file)
+                for maker in (certificates.peer_server_context, certificates.peer_client_context)
+            }
         except certificates.CertificateError as problem:
             raise DeniedError(
                 f"{problem}.",
