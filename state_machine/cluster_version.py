@@ -16,7 +16,7 @@ from __future__ import annotations
 from typing import Final
 
 FIRST_CLUSTER_VERSION: Final = 1
-CLUSTER_VERSION_1_1: Final = 2  # Release 1.1 records which release each peer runs.
+CLUSTER_VERSION_1_1: Final = 2  # Release 1.1 records each peer's release, and repeats lost removals.
 CLUSTER_VERSION_MAX: Final = CLUSTER_VERSION_1_1  # The highest cluster version that this release supports.
 
 

@@ -40,6 +40,7 @@ _WEIGHTS: Final[dict[type[c.Command], float]] = {
     c.RemovePeer: 0.5,
     c.RevokeAllInvites: 0.3,
     c.RecoverFromRollback: 0.2,
+    c.RepeatRemoval: 0.3,
 }
 
 # Most rules need a populated group. While a table has fewer rows than this, the command that fills it is preferred.

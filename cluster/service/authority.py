@@ -45,7 +45,7 @@ class Authority(Protocol):
     ca_pem: str
     # The additional host names under which clients reach this node.
     names: list[str]
-    # The secret with which this node signs its positions. It lasts as long as the node's TLS key.
+    # The secret with which this node signs its positions and removals. It lasts as long as the node's TLS key.
     position_key: bytes
     # The signature with which a former node has named this one as its successor, or "".
     handover: str

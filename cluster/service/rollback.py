@@ -2,22 +2,30 @@
 
 A position that the history lacks shows that the data directory was replaced by an earlier copy. The check precedes
 every request of a device, so the device never acts on the rewritten history before a new era has begun.
+
+The lost changes may include the removal of a member. Devices therefore keep signed proofs of the latest removals, and
+present them in the new era before they publish.
 """
 
 from __future__ import annotations
 
 import hmac
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass
+
+from msgspec.structs import replace
 
 from cluster.api import problems as kinds
 from cluster.api.positions import Position
+from cluster.api.types import RemovalProof
 from cluster.service.authority import Authority
 from cluster.service.problems import ProblemError
-from state_machine.commands import AnyCommand, RecoverFromRollback
-from state_machine.limits import TOKEN_LIFETIME_SECONDS_MAX
+from state_machine.commands import AnyCommand, RecoverFromRollback, RepeatRemoval
+from state_machine.former_members import departures
+from state_machine.limits import REMOVAL_PROOFS_MAX, TOKEN_LIFETIME_SECONDS_MAX
 from state_machine.machine import StateMachine
+from state_machine.queries import group_id
 from state_machine.state.state import State
 
 log = logging.getLogger("cluster.service")
@@ -65,6 +73,35 @@ class RollbackDetector:
             detail = "The trackers have gone back in time, and lack changes that this device has seen."
             raise ProblemError(kinds.ROLLED_BACK, detail)
 
+    def removal_proofs(self, group: str) -> list[RemovalProof]:
+        """Return the proofs of a group's latest former members. Those who left cannot displace the removed ones."""
+        state = self.machine.state
+        former = [item for item in departures(state, group).items() if not state.members.get(group, item[0])]
+        former.sort(key=lambda item: item[1].action == "kick")
+        unsigned = (
+            RemovalProof(user=user, revision=entry.revision, at_ms=entry.at_ms, signature="")
+            for user, entry in former[-REMOVAL_PROOFS_MAX:]
+        )
+        return [replace(proof, signature=self._removal_signature(group, proof)) for proof in unsigned]
+
+    async def repeat_removals(self, group: str, proofs: Iterable[RemovalProof]) -> None:
+        """Repeat those of the removals that this node has signed and a rollback has undone. Raises `ProblemError`."""
+        for proof in proofs:
+            state = self.machine.state
+            if not (state.timelines.unconfirmed_rollback_ms and state.members.get(group, proof.user)):
+                continue
+            if hmac.compare_digest(proof.signature.encode(), self._removal_signature(group, proof).encode()):
+                log.warning("a device has proved that %r had been removed from %r", proof.user, group)
+                await self.write(
+                    RepeatRemoval(
+                        group, proof.user, proof.revision, proof.at_ms, self.wall_ms(), self.token_expiry_ms()
+                    )
+                )
+
+    def _removal_signature(self, group: str, proof: RemovalProof) -> str:
+        statement = "removal", group_id(self.machine.state, group), proof.user, proof.revision, proof.at_ms
+        return self._sign(repr(statement).encode())
+
     def _is_lost(self, position: Position) -> bool:
         return _is_position_lost(self.machine.state, position)
 
@@ -92,7 +129,9 @@ class RollbackDetector:
             raise ProblemError(kinds.UNAVAILABLE, detail, retry_after_seconds=0.2) from None
 
     def _signature(self, position: Position) -> str:
-        message = str(position._replace(signature="")).encode()
+        return self._sign(str(position._replace(signature="")).encode())
+
+    def _sign(self, message: bytes) -> str:
         return hmac.digest(self.authority.position_key, message, "sha256")[:16].hex()
 
 

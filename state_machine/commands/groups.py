@@ -9,7 +9,8 @@ from typing import Annotated, Literal
 
 from msgspec import field
 
-from state_machine.schema.fields import ROLE, GroupName, InRequest, UserName
+from state_machine.cluster_version import CLUSTER_VERSION_1_1
+from state_machine.schema.fields import ROLE, GroupName, InRequest, Number, UserName
 from state_machine.schema.operations import Access, Done, Operation, Route
 from state_machine.schema.timestamps import Milliseconds
 from state_machine.schema.views import InvitesRevokedResponse, LeaveResponse
@@ -137,3 +138,16 @@ class AssignGroup(Command, Operation[Done], tag="group.assign"):
     group: str
     user: Annotated[str, InRequest(UserName)] = field(name="to")
     at_ms: Milliseconds = 0
+
+
+class RepeatRemoval(Command, tag="group.repeat_removal"):
+    """End a membership again, because a device has proved that a rollback has undone its removal."""
+
+    min_cluster_version = CLUSTER_VERSION_1_1
+
+    group: str
+    user: str
+    lost_revision: Number  # The revision of the lost removal.
+    lost_at_ms: Milliseconds  # Its time.
+    at_ms: Milliseconds
+    token_expiry_ms: Milliseconds

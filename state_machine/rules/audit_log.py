@@ -31,8 +31,8 @@ def log_action(
     evicts its own entries, and does not hide what else the actor did.
     """
     member = state.members.get(group, actor)
-    # An operator's transfer has no actor in the group.
-    is_by_admin = action == "transfer" or (member is not None and member.is_admin)
+    # An operator's transfer and a repeated removal have no actor in the group.
+    is_by_admin = action in ("transfer", "kick") or (member is not None and member.is_admin)
     log = state.audit_logs.get(group) or GroupLog(())
     entries = [*log.entries, LogEntry(draft.revision, at_ms, actor, action, parameters, is_by_admin)]
 

@@ -5,6 +5,11 @@ Signing keys are unrelated to the access keys that `allows_keys` admits. Docstri
 
 from __future__ import annotations
 
+from typing import Annotated
+
+from msgspec import Meta
+
+from state_machine import limits
 from state_machine.commands import GroupSettings
 from state_machine.schema.fields import PeerId, Version
 from state_machine.schema.operations import ApiResponse, Done, Operation, Page, Route
@@ -60,16 +65,41 @@ class RevocationView(FrozenStruct):
     epoch: int
 
 
+class RemovalProof(FrozenStruct):
+    """A node's statement that a user has left a group or was removed. Only that node can verify `signature`."""
+
+    user: str
+    revision: int
+    at_ms: int
+    signature: str
+
+
 class RevocationsResponse(Page):
     """One page of revocations.
 
     Includes the group's `settings`, because disabling `public_links` revokes links. `group_id` distinguishes
-    groups that have had the same name.
+    groups that have had the same name. `removals` has the latest former members, on the first page.
     """
 
     revocations: list[RevocationView]
     settings: GroupSettings = GroupSettings()
     group_id: int = 0
+    removals: list[RemovalProof] = []
+
+
+@Route(
+    "POST",
+    "/v1/groups/{group}/removals",
+    role="member",
+    allows_keys=True,
+    retry="safe",
+    counts_as_change=True,
+)
+class RepeatRemovals(Operation[Done]):
+    """Repeat the removals that a rollback has undone. Any other proof is ignored."""
+
+    group: str
+    removals: Annotated[list[RemovalProof], Meta(max_length=limits.REMOVAL_PROOFS_MAX)]
 
 
 @Route("GET", "/v1/groups/{group}/revocations", role="member", allows_keys=True)

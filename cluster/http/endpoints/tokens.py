@@ -74,7 +74,16 @@ async def list_revocations(
         next=cursor,
         settings=service.group_settings(args.group),
         group_id=queries.group_id(service.state, args.group),
+        removals=[]
+        if "cursor" in request.http_request.query
+        else service.rollback.removal_proofs(args.group),
     )
+
+
+@handler
+async def repeat_removals(service: Service, request: Request, args: t.RepeatRemovals) -> t.Done:
+    await service.rollback.repeat_removals(args.group, args.removals)
+    return t.Done()
 
 
 @handler

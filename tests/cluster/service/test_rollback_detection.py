@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import AsyncIterator
 from contextlib import aclosing
 from pathlib import Path
 
@@ -126,3 +127,81 @@ async def test_an_event_advances_the_position_like_a_response(tmp_path: Path) ->
             await trackers.group("boats", ana)
             event = await anext(item async for item in stream if isinstance(item, WatchMessage))
             assert client.position.revision >= event.revision
+
+
+class LostRemoval:
+    """A home's tracker that has lost the removal of Cy from the group `boats`, and Ben's proof of it."""
+
+    def __init__(self, trackers: Trackers) -> None:
+        self._trackers = trackers
+
+    async def prepare(self) -> None:
+        trackers = self._trackers
+        self.ana, self.ben, self.cy = [await trackers.user(name) for name in ("ana", "ben", "cy")]
+        await trackers.group("boats", self.ana)
+        await trackers.group("other", self.ana)  # In a closed cluster, this lets Cy ask to join again.
+        await trackers.call("POST", "/v1/groups/other/join-requests", login=self.cy)
+        await trackers.member("other", "cy", "accept", self.ana)
+        await self.admit("ben", self.ben)
+        await self.admit("cy", self.cy)
+        self.snapshot = trackers.snapshot()
+        await self.remove_cy()
+        listed = await trackers.call("GET", "/v1/groups/boats/revocations", login=self.ben)
+        (self.proof,), self.position = listed.json["removals"], listed.headers[POSITION_HEADER]
+        trackers.roll_back(self.snapshot, home_of="ana")
+
+    async def admit(self, user: str, login: Login) -> None:
+        assert (
+            await self._trackers.call("POST", "/v1/groups/boats/join-requests", login=login)
+        ).status == 200
+        await self._trackers.member("boats", user, "accept", self.ana)
+
+    async def remove_cy(self) -> None:
+        assert (
+            await self._trackers.call("DELETE", "/v1/groups/boats/members/cy", login=self.ana)
+        ).status == 200
+
+    async def members_after_presenting(self, **forged: object) -> list[str]:
+        reply = await self._trackers.call(
+            "POST",
+            "/v1/groups/boats/removals",
+            body={"removals": [self.proof | forged]},
+            login=self.ben,
+            headers={POSITION_HEADER: self.position},
+        )
+        assert reply.status == 200, reply.body
+        return sorted(self._trackers[0].machine.state.human_members("boats"))
+
+
+@pytest.fixture
+async def lost(tmp_path: Path) -> AsyncIterator[tuple[Trackers, LostRemoval]]:
+    async with running(tmp_path) as trackers:
+        removal = LostRemoval(trackers)
+        await removal.prepare()
+        yield trackers, removal
+
+
+async def test_only_a_genuine_proof_removes_a_member_and_only_once(
+    lost: tuple[Trackers, LostRemoval],
+) -> None:
+    _, removal = lost
+    for forged in ({"user": "ana"}, {"at_ms": 2**50}, {"revision": 1}, {"signature": "é"}):
+        assert await removal.members_after_presenting(**forged) == ["ana", "ben", "cy"]
+    assert await removal.members_after_presenting() == ["ana", "ben"]
+    await removal.admit("cy", removal.cy)
+    assert await removal.members_after_presenting() == ["ana", "ben", "cy"]
+
+
+async def test_a_user_who_was_admitted_again_before_the_proof_arrived_stays(
+    lost: tuple[Trackers, LostRemoval],
+) -> None:
+    _, removal = lost
+    await removal.remove_cy()
+    await removal.admit("cy", removal.cy)
+    assert await removal.members_after_presenting() == ["ana", "ben", "cy"]
+
+
+async def test_a_proof_does_not_override_an_operators_restore(lost: tuple[Trackers, LostRemoval]) -> None:
+    trackers, removal = lost
+    trackers.restore(removal.snapshot)
+    assert await removal.members_after_presenting() == ["ana", "ben", "cy"]

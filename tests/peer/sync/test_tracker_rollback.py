@@ -148,3 +148,40 @@ async def test_a_logout_discards_a_false_position(devices: Devices) -> None:
     await ana.restart()
     await edit(ana, plan="tuesday")
     assert (await ana.status()).rollback_warning is None
+
+
+async def members_of(device: Device) -> list[str]:
+    listed = await device.call(lambda client: client.members.list("boats"))
+    return sorted(member.user for member in listed.members)
+
+
+@pytest.mark.parametrize("devices", [1], indirect=True)
+@pytest.mark.parametrize("witness", ["online", "offline", "restarted"])
+async def test_a_removal_is_repeated_before_the_lost_changes_return(devices: Devices, witness: str) -> None:
+    ana = await start_owner(devices)
+    ben, cy = await start_syncing(devices, "ben"), await start_syncing(devices, "cy")
+    await ana.stop()
+    backup = devices.trackers.snapshot()
+    if witness == "offline":
+        await ben.stop()
+    removal = await devices.trackers.call("DELETE", "/v1/groups/boats/members/cy", login=devices.owner_login)
+    assert removal.status == 200
+    if witness == "offline":
+        await ben.start()
+    await edit(ben, secret="written after Cy has left")
+    if witness == "restarted":
+        await ben.stop()
+
+    devices.trackers.roll_back(backup, home_of="ana")
+    await cy.restart()
+    await ana.start()
+    if witness == "restarted":
+        assert await members_of(ana) == ["ana", "ben", "cy"]
+        await ben.start()
+    await arrives(directory_of(ana) / "secret", "written after Cy has left")
+    assert await members_of(ana) == ["ana", "ben"]
+    repeated = (await ana.call(lambda client: client.groups.log("boats")))[-1]
+    assert repeated.parameters == {"user": "cy", "after_rollback": True}
+    assert repeated.revision < (await ana.log(SHARE))[-1].version_id
+    await cy.until_sync(lambda folder: folder.reason_code == "access-lost")
+    assert not (directory_of(cy) / "secret").exists()
