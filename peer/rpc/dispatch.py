@@ -21,6 +21,7 @@ from peer.rpc.admin import (  # noqa: F401 - importing a module registers its ha
     access_keys,
     accounts,
     config,
+    control,
     daemon,
     devices,
     groups,

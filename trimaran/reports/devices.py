@@ -15,6 +15,7 @@ from .files import (
     SharedFile,
 )
 from .groups import (
+    Controller,
     UnconfirmedPeers,
 )
 from .replicas import RedundancyStatus
@@ -176,6 +177,8 @@ class Status(FrozenStruct):
     synced_folders: list[SyncFolder] = []  # The synced folders, with their failed hooks and skipped shares.
     daemon_problems: list[str] = []  # Describes the parts of the daemon that are failing or stalled now.
     version: str = SILENT_VERSION  # The release that the daemon runs, which may be later than the client's.
+    # The former members of your first 50 groups who still control the cluster.
+    former_controllers: list[Controller] = []
 
 
 class DaemonTask(FrozenStruct):

@@ -7,7 +7,7 @@ from msgspec import Meta
 from state_machine.commands import GroupSettings
 from state_machine.schema.fields import ROLE
 from state_machine.schema.operations import ApiResponse, Operation, Page, Route
-from state_machine.schema.views import GroupView, JoinRequestView, LogView, MemberView
+from state_machine.schema.views import ControllerView, GroupView, JoinRequestView, LogView, MemberView
 
 
 class GroupsResponse(Page):
@@ -59,6 +59,17 @@ class GroupSettingsResponse(ApiResponse):
 @Route("GET", "/v1/groups/{group}/settings", role="member", allows_keys=True)
 class ShowGroupSettings(Operation[GroupSettingsResponse]):
     """Show the settings of a group."""
+
+    group: str
+
+
+class ControllersResponse(ApiResponse):
+    controllers: list[ControllerView]
+
+
+@Route("GET", "/v1/groups/{group}/controllers", role="member")
+class ListControllers(Operation[ControllersResponse]):
+    """List the members and former members of a group who run a tracker or are operators."""
 
     group: str
 

@@ -18,6 +18,7 @@ from cluster.service.request import Request
 from cluster.service.service import Service
 from state_machine import queries
 from state_machine.errors import Error, RuleError
+from state_machine.former_members import controllers
 from state_machine.rules.groups.members import choose_successor
 from state_machine.rules.tracker_owners import may_see_group, sees_all_groups
 from state_machine.schema.timestamps import rfc3339
@@ -68,6 +69,13 @@ async def show_group_settings(
     service: Service, request: Request, args: t.ShowGroupSettings
 ) -> t.GroupSettingsResponse:
     return t.GroupSettingsResponse(settings=service.group_settings(args.group))
+
+
+@handler
+async def list_controllers(
+    service: Service, request: Request, args: t.ListControllers
+) -> t.ControllersResponse:
+    return t.ControllersResponse(controllers=controllers(service.state, args.group, service.members()))
 
 
 def _members_page(service: Service, request: Request) -> tuple[list[t.MemberView], str]:

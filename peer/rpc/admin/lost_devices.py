@@ -19,15 +19,14 @@ from typing import Final
 
 from cluster.api import types as t
 from cluster.api.invite_links import hash_secret
-from cluster.client.ca_rotation import rotate_ca, stolen_tracker_warning
+from cluster.client.ca_rotation import stolen_tracker_warning
 from cluster.client.link_addresses import new_invite_link
 from peer.embedded_tracker.operator import home_operator, require_operator
-from peer.errors import translated_errors
 from peer.home.account import signed_in_user, stored_sign_in
-from peer.rpc.admin import devices, invites
+from peer.rpc.admin import control, devices, invites
 from peer.rpc.host import Host, handles
 from trimaran import reports as r
-from trimaran.errors import ConflictError, NotFoundError, TrimaranError, UnavailableError
+from trimaran.errors import ConflictError, TrimaranError, UnavailableError
 from trimaran.formatting import format_names, format_time
 from trimaran.hints import command_line
 from trimaran.home import has_tracker
@@ -63,7 +62,7 @@ async def lost(host: Host, device: str) -> r.LostDevice:
     if found.node_ids:
         require_operator(home)
         try:
-            await _evict_trackers(host, found.node_ids)
+            await control.evict_trackers(host, found.node_ids)
             is_ca_rotated = True
         except TrimaranError as error:
             warnings.append(
@@ -73,7 +72,8 @@ async def lost(host: Host, device: str) -> r.LostDevice:
     link, expires_at = await _remove_and_invite(host, user, found, listed)
 
     if user != signed_in_user(home) or found.node_ids or has_tracker(home):
-        warnings.append(await _who_has_control(host))
+        advice = f"If the device was stolen, check what the thief has changed: {command_line('cluster log')}"
+        warnings.append(f"{await control.who_has_control(host)} {advice}")
         warnings.append(await _other_accounts(host))
     # The list is read again, because a thief may have added a device meanwhile.
     with suppress(TrimaranError):
@@ -102,37 +102,6 @@ async def lost(host: Host, device: str) -> r.LostDevice:
 
 def _names(listed: list[t.OwnPeerView]) -> str:
     return ", ".join(peer.name or peer.peer_id for peer in listed)
-
-
-async def _evict_trackers(host: Host, node_ids: list[str]) -> None:
-    """Remove nodes and rotate the CA. Raises `TrimaranError`."""
-    async with home_operator(host.options) as operator:
-        for node_id in node_ids:
-            # The node is unknown if it never joined, or if an earlier call has removed it.
-            with suppress(NotFoundError), translated_errors():
-                await operator.remove_node(node_id)
-        # The node list comes from this device's own node, and the new key goes only to the keys in it.
-        nodes = (await operator.list_nodes()).nodes
-        await operator.pin([node.key_fingerprint for node in nodes if node.id not in node_ids])
-        await rotate_ca(operator, lambda note: None, is_planned=False)
-
-
-async def _who_has_control(host: Host) -> str:
-    """Return a warning that names the trackers and operators, for the user to check.
-
-    A thief of a tracker was an operator too. Such a thief can add operators and nodes, which survive a rotation, and can
-    erase the record that the device ran a tracker.
-    """
-    advice = f"If the device was stolen, check what the thief has changed: {command_line('cluster log')}"
-    try:
-        async with home_operator(host.options) as operator:
-            nodes = [node.id for node in (await operator.list_nodes()).nodes]
-            operators = [
-                row.name for row in (await operator.list_operators()).operators if not row.revoked_at_ms
-            ]
-    except TrimaranError as error:
-        return f"The trackers and operators could not be listed. {error.message} {advice}"
-    return f"These trackers have the CA key: {', '.join(nodes)}. The operators are: {', '.join(operators)}. {advice}"
 
 
 async def _other_accounts(host: Host) -> str:

@@ -9,6 +9,7 @@ import { html, useEffect, useRef, useState } from "/preact.js";
 import { callAction } from "/api.js";
 import { Folder, Shares } from "/browser.js";
 import { ErrorNote, Icon, Menu, SafeName } from "/components.js";
+import { FormerControllers } from "/control.js";
 import { Details } from "/details.js";
 import { Stepper } from "/gallery.js";
 import { runSingleJob } from "/jobs.js";
@@ -132,7 +133,7 @@ export function Group({
         <input ref=${picker} type="file" multiple hidden onChange=${sharePicked}/>
         ${isInFolder && html`<input ref=${folderPicker} type="file" webkitdirectory hidden onChange=${sharePicked}/>`}`
       }</div>
-    ${!isOffline && html`<${Safety} group=${group} files=${files}/>`}
+    ${!isOffline && html`<${FormerControllers} group=${group}/><${Safety} group=${group} files=${files}/>`}
     <div class="tab-line"><${Tabs} group=${group} tab=${tab}/>
       ${folder && html`<button class="plain" onClick=${() => setOpened(itemOfShare(folder))}><${Icon} name="clock"/>Versions</button>`}
       ${tab === "files" && mayShare && html`<button class="plain" onClick=${() => setDialog("new-folder")}><${Icon} name="folder"/>New folder</button>`}

@@ -4,6 +4,7 @@
 import { html, useState } from "/preact.js";
 import { callAction } from "/api.js";
 import { showPrompt, showToast } from "/components.js";
+import { offerToEndControl } from "/control.js";
 import { LostDeviceDialog } from "/devices.js";
 import { NAMES_SHOWN, formatDate, pluralize } from "/format.js";
 import { AccessKeys, Invites, PublicLinks } from "/links.js";
@@ -97,8 +98,17 @@ function memberActions({ name: group, members }) {
     },
     async remove(user, showOutcome) {
       const impact = await dryRun("remove-member", user);
+      const controllers = await callAction("members.controllers", { group }).catch((error) =>
+        error.code === "unsupported" ? [] : Promise.reject(error),
+      );
+      const controller = controllers.find((found) => found.user === user);
+      const remedy = controller?.can_remove ? "You can end that in the next step." : controller?.next_step;
       const text = [
-        `${user} loses access, but keeps any downloaded files. The group loses the copies on ${user}'s devices.`,
+        controller
+          ? html`<strong>The removal alone does not end ${user}'s access. ${controller.description}</strong>`
+          : `${user} loses access.`,
+        remedy,
+        `${user} keeps any downloaded files. The group loses the copies on ${user}'s devices.`,
       ];
       if (!(await confirmAction({ title: `Remove ${user} from ${group}?`, yes: "Remove", text, impact }))) {
         return null;
@@ -109,6 +119,10 @@ function memberActions({ name: group, members }) {
         describeImpact("This revoked", { ...impact, invites }),
       ];
       showOutcome(messages); // Show this now, because the next request takes a few seconds.
+      if (controller?.can_remove) {
+        messages.push(...((await offerToEndControl(controller)) ?? []));
+        showOutcome([...messages]);
+      }
       const unconfirmed = await callAction("members.unconfirmed_peers", { group, user }).catch(() => null);
       return [...messages, describeUnconfirmedPeers(unconfirmed, user)];
     },

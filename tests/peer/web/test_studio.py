@@ -6,12 +6,14 @@ those that the desktop would run: the first `trimaran ui`, and later the install
 
 from __future__ import annotations
 
+import asyncio
 import os
 import re
 import shlex
 import signal
 from collections.abc import Iterator
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -19,8 +21,9 @@ import pytest
 
 from testkit.browser import Browser, assert_accessible, take_screenshot
 from testkit.cli_users import Person
+from testkit.files import write
 from testkit.network.ports import free_base_port, free_ports
-from testkit.processes import Process
+from testkit.processes import Process, wait_until
 from testkit.waiting import eventually, until
 from trimaran.home import lock_holder, tracker_folder
 
@@ -226,3 +229,80 @@ async def test_a_studio_needs_no_terminal(browser: Browser, desktops: list[Deskt
     await click(ben.page, "Approve Ana/anas-new", "Approve and give full control")
     await replacement.page.get_by_text(SAFE).wait_for()
     await assert_accessible(replacement.page)
+
+
+def start_three_trackers(ana: Person, ben: Person, cho: Person) -> None:
+    ana.answer("start", "--name", "ana")
+    ana.answer("group", "create", "crew")
+    for person, name, count in ((ben, "ben", 2), (cho, "cho", 3)):
+        person.answer("join", ana.answer("invite", "create", "crew")["link"], "--name", name)
+        person.answer("start")
+        person.answer("cluster", "offer", "crew")
+        ana.answer("cluster", "approve", "crew", f"{name}/{name}s", "--yes")
+        wait_until(partial(is_ready, ana, count), WAIT_SECONDS, "the new tracker")
+
+
+def is_ready(person: Person, count: int) -> bool:
+    return bool(person.answer("status")["trackers"] == {"answering": count, "all": count})
+
+
+@pytest.mark.timeout(900)
+@pytest.mark.ci_cases("off")
+@pytest.mark.parametrize("laptop", ["on", "off"])
+async def test_a_removed_member_loses_control_of_the_cluster(
+    browser: Browser, desktops: list[Desktop], tmp_path: Path, laptop: str
+) -> None:
+    ana, ben, cho = (desktop.person for desktop in desktops[:3])
+    await asyncio.to_thread(start_three_trackers, ana, ben, cho)
+    cho.answer("cluster", "user", "list")  # Only an operator can do this.
+    if laptop == "off":
+        desktops[2].power_off()
+
+    page = await browser.open(ana.answer("ui")["address"])
+    page.set_default_timeout(WAIT_SECONDS * 1000)
+    await page.get_by_role("link", name="People").click()
+    await choose(page, "cho", "Remove from the group")
+    await page.get_by_text("The removal alone does not end cho's access").wait_for()
+    await click(page, "Remove")
+    await page.get_by_text("revokes all unused invites and all access keys").wait_for()
+    await assert_accessible(page)
+    if laptop == "off":  # Ana postpones it, and every member sees what remains.
+        await click(page, "Not now")
+        await page.get_by_text("cho is no longer in crew, but still has control").wait_for()
+        await assert_accessible(page)
+        assert "member remove crew cho --remove-trackers" in ben.run("status").stdout
+        await click(page, "End cho's control")
+    await click(page, "Remove their trackers")
+    await page.get_by_text("cho no longer controls the cluster").wait_for()
+    await page.get_by_text("but still has control").wait_for(state="detached")
+    assert ben.answer("status")["former_controllers"] == []
+
+    cho.run("start")
+    assert cho.run("cluster", "user", "reset", "ana", "--yes").returncode != 0
+    assert is_ready(ana, 2)
+    ana.answer("share", str(write(tmp_path, plan="new") / "plan"), "--group", "crew")
+    ben.answer("get", "crew/plan", "--output", str(tmp_path / "bens.files"))
+    assert cho.run("get", "crew/plan", "--output", str(tmp_path / "chos.files")).returncode != 0
+
+
+@pytest.mark.timeout(900)
+def test_only_an_explicit_request_ends_the_control_of_a_member_who_has_left(desktops: list[Desktop]) -> None:
+    ana, ben, cho = (desktop.person for desktop in desktops[:3])
+    ana.answer("start", "--name", "ana")
+    ana.answer("group", "create", "crew")
+    for person, name in ((ben, "ben"), (cho, "cho")):
+        person.answer("join", ana.answer("invite", "create", "crew")["link"], "--name", name)
+    ana.answer("cluster", "operator", "add", "--name", "cho", "--output", str(cho.home / "operator"))
+    ana.answer("key", "create", "crew", "--name", "robot")
+
+    assert ana.answer("member", "remove", "crew", "cho", "--yes")["has_control"]
+    assert ana.answer("key", "list", "crew")
+    assert "A member whose device has another tracker" in ben.run("status").stdout
+    assert "no longer controls" in ana.on_terminal("member", "remove", "crew", "cho", typed="y\n")
+    assert ana.answer("key", "list", "crew") == [] and ana.answer("status")["former_controllers"] == []
+    assert cho.run("cluster", "user", "list", "--operator", str(cho.home / "operator")).returncode != 0
+
+    ana.answer("group", "leave", "crew", "--yes")
+    (former,) = ben.answer("status")["former_controllers"]
+    assert former["user"] == "ana" and "no other tracker" in former["next_step"]
+    assert ben.rejection("member", "remove", "crew", "ana", "--remove-trackers")[0] == 3

@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from trimaran.errors import TrimaranError, UnavailableError, usage_error
 from trimaran.formatting import format_count, format_names, format_time
 from trimaran.hints import command_line
-from trimaran.reports import AccessKey, Impact, UnconfirmedPeers
+from trimaran.reports import AccessKey, Controller, Impact, UnconfirmedPeers
 from trimaran_cli.output import Output
 
 from .prompts import confirm
@@ -77,3 +77,11 @@ def note_unconfirmed_peers(out: Output, unconfirmed: UnconfirmedPeers | None, re
             f"These devices have not confirmed the removal: {names}. They may send files to {removed} until they "
             f"reach a tracker, or at the latest until {format_time(unconfirmed.until)}."
         )
+
+
+def former_controller_lines(controller: Controller) -> list[str]:
+    """Say that a former member still controls the cluster, and how to end that."""
+    return [
+        f"{controller.user} is no longer in {controller.group}, but still has control. {controller.description}",
+        controller.next_step,
+    ]
