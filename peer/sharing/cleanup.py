@@ -130,6 +130,9 @@ class Cleaner:
                     manifest_ids.add(copy.base.manifest_id)
                 if copy.pending is not None:
                     manifest_ids |= {copy.pending.manifest_id, copy.pending.parent_manifest_id}
+                # The loss guard compares these if it has to ask.
+                for version in (version for tally in copy.tallies for version in tally.versions):
+                    manifest_ids |= {version.manifest_id, version.parent_manifest_id}
             home.delete_unused_manifests(manifest_ids)
             store.index.refund_deleted_manifests(lambda manifest_id: home.manifest_file(manifest_id).exists())
             store.index.chunks.delete_unused_lists(lambda: file_hashes | store.lists_of_downloads())

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Collection
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -66,10 +67,11 @@ class Rewinder:
             path: live.local.observation.held[path] for path in live.local.observation.held.keys() & paths
         }
         rows: RowChanges = {path: None for path, change in held.items() if change is None}
+        rows |= {path: FOLDER_ROW for path, change in held.items() if change is FOLDER_ROW}
         files = {path: change for path, change in held.items() if isinstance(change, ScannedFile)}
         for path, row in (await self._hashing.hash_files(live, files)).items():
             rows[path] = replace(row, scope=ContentScope.LOCAL, is_published=False)
-        await self._commit(live, rows, transitions.undo_changes)
+        await self._commit(live, rows, partial(transitions.undo_changes, paths=held))
 
     async def adopt(self, live: LiveCopy, situation: Situation, step: Adopt) -> None:
         """Rewind the files of a new or restored folder that equal one of their own listed states."""

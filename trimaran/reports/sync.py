@@ -105,6 +105,9 @@ class Question(FrozenStruct):
     paths: list[str]  # The first 100 files and directories.
     count: int
     answers: dict[Answer, str]  # The possible answers, each with a label for people.
+    # The first 100 losses that this device had published in the hour before it asked. "restore" undoes them too.
+    published_paths: list[str] = []
+    published_count: int = 0
 
 
 class SyncFolder(FolderOptions):

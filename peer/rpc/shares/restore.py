@@ -271,12 +271,12 @@ async def _restore_path(
             for entry in earlier_manifest.subtree(old_path)
         ]
     )
-    manifest = await asyncio.to_thread(_with_entries, head_manifest, entries, path, earlier)
+    manifest = await asyncio.to_thread(with_entries, head_manifest, entries, path, earlier)
     if manifest.has_content_of(head_manifest):
         return head
-    await _collect_entries(engine, history, earlier, old_path, entries)
+    await collect_entries(engine, history, earlier, old_path, entries)
     message = message or f"Restore a path from version {number}"
-    return await _publish_restore(host, [*history, head], manifest, entries, message)
+    return await publish_restore(host, [*history, head], manifest, entries, message)
 
 
 async def _is_only_a_listed_folder(host: Host, group: str, name: str) -> bool:
@@ -304,7 +304,7 @@ async def _undelete(host: Host, group: str, name: str, path: str, message: str) 
     entries: list[Entry] = []
     for version in sources:
         try:
-            await _collect_entries(engine, history, version, path, states[version.version])
+            await collect_entries(engine, history, version, path, states[version.version])
             entries += states[version.version]
         except UnfinishedError:
             # A deletion whose content is gone must not keep the others from being undone.
@@ -312,13 +312,13 @@ async def _undelete(host: Host, group: str, name: str, path: str, message: str) 
                 raise
             paths = format_names(sorted(entry.path for entry in states[version.version]))
             warnings.append(f"Not restored, because no online device has all of them: {paths}")
-    manifest = await asyncio.to_thread(_with_entries, head, entries, path, sources[-1])
-    published = await _publish_restore(host, history, manifest, entries, message or "Restore deleted files")
+    manifest = await asyncio.to_thread(with_entries, head, entries, path, sources[-1])
+    published = await publish_restore(host, history, manifest, entries, message or "Restore deleted files")
     restored = await _update_send_only_folders(host, published)
     return replace(restored, source_version=sources[-1].version, warnings=(*warnings, *restored.warnings))
 
 
-async def _collect_entries(
+async def collect_entries(
     engine: Engine, history: Sequence[t.FileView], version: t.FileView, path: str, entries: Sequence[Entry]
 ) -> None:
     """Collect the content of entries that a version has at or below `path`. Raises like `_collect`."""
@@ -329,7 +329,7 @@ async def _collect_entries(
         await _collect(engine, source, _file_hashes(entries))
 
 
-async def _publish_restore(
+async def publish_restore(
     host: Host, history: Sequence[t.FileView], manifest: Manifest, entries: Sequence[Entry], message: str
 ) -> t.FileView:
     engine, head = await host.engine(), history[-1]
@@ -407,7 +407,7 @@ async def _best_source(
     return version
 
 
-def _with_entries(head: Manifest, restored: Sequence[Entry], path: str, version: t.FileView) -> Manifest:
+def with_entries(head: Manifest, restored: Sequence[Entry], path: str, version: t.FileView) -> Manifest:
     """Return `head` with the entries that an earlier `version` has at and below `path`. Raises TrimaranError.
 
     Files that were added since stay, as with `git checkout REV -- PATH`.

@@ -15,6 +15,7 @@ from peer.sync.private_paths import ignores_of
 from peer.sync.rewind import Rewinder
 from peer.sync.state import folder_settings, transitions
 from peer.sync.state.copies import HeldPaths, WorkingCopies
+from peer.sync.status.questions import ACCIDENT_ANSWERS
 from trimaran.reports import Answer
 from trimaran.values import exact_pattern
 
@@ -28,12 +29,12 @@ class Answers:
     async def apply(self, folder: FolderConfig, held: HeldPaths, kind: str, answer: Answer) -> FolderConfig:
         """Answer a question for the `held` paths of its kind, and return the folder with its new settings.
 
-        Raises `TrimaranError` and `OSError`.
+        The answer "restore" leaves the published losses to the caller. Raises `TrimaranError` and `OSError`.
         """
-        settings = folder
+        settings, codes = folder, ACCIDENT_ANSWERS if kind in ACCIDENT_ANSWERS else [kind]
         for live, issues in held.items():
-            copy, paths = live.copy, [path for path, issue in issues.items() if issue.code == kind]
-            if not paths:
+            copy, paths = live.copy, [path for path, issue in issues.items() if issue.code in codes]
+            if not paths and not (kind in ACCIDENT_ANSWERS and copy.published_losses):
                 continue
             event = f"the user has answered {answer!r} to the question {kind!r} about {{}}"
             await asyncio.to_thread(log_paths, subject_of(copy), event, paths)

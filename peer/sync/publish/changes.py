@@ -80,7 +80,7 @@ class ChangePublisher:
                 async with live.lock:
                     await finish_in_thread(live.commit, updates, transitions.keep)
         else:
-            _, tally = await self._loss_guard.measure(live, folder, updates)
+            tally = await self._loss_guard.tally_of(live, folder, updates, parent, manifest)
             pending = PendingPublish(
                 parent_id=step.parent_id,
                 manifest_id=manifest.id,

@@ -2,6 +2,10 @@
 
 A *loss* is a file that was deleted, was emptied, or has gone back to an earlier content and modification time. The
 guard adds held changes to the working copy's record. The next scan reports them as issues, which make up the question.
+
+One accident can cause several kinds of change, as when a backup is mirrored over a folder. Once any threshold is
+reached, the guard therefore holds every loss, and also the deleted files that have returned. It lists the losses that
+this device has published within the window too, so that one answer undoes all of it.
 """
 
 from __future__ import annotations
@@ -14,12 +18,14 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
-from peer.home.records import FolderConfig, HeldChange, Tally
-from peer.paths import path_in_share, with_ancestors
+from peer.home.records import FolderConfig, HeldChange, LossyVersion, PublishedLoss, Tally, WorkingCopy
+from peer.manifest import Manifest
+from peer.paths import parent_of, path_in_share, with_ancestors
 from peer.sharing.offers import Offers
 from peer.storage.index import Row, RowChanges
 from peer.storage.store import Store
 from peer.sync.planning.losses import is_mass_loss, is_mass_revert, recent_tallies
+from peer.sync.planning.published_losses import losses_between, unchanged_in, with_later_loss
 from peer.sync.scan.scanner import Scanner
 from peer.sync.state import transitions
 from peer.sync.state.copies import LiveCopy, WorkingCopies
@@ -33,41 +39,65 @@ class LossGuard:
     _scanner: Scanner
 
     async def hold_losses(self, live: LiveCopy, folder: FolderConfig, changes: RowChanges) -> RowChanges:
-        """Hold the losses among hashed changes if they are too many, and return the changes that may be published."""
-        losses, tally = await self.measure(live, folder, changes)
+        """Hold an accident's part of the hashed changes, and return the changes that may be published."""
+        losses, tally = await self._measure(live, folder, changes)
         held: dict[str, HeldChange] = {}
-        if tally and losses and (held := await self._losses_to_hold(live, folder, losses, tally)):
+        is_asking = any(map(live.copy.holds, live.copy.held))
+        if tally and (losses or is_asking) and await self._is_accident(live, folder, tally):
+            manifest_ids = self._earlier_manifests(live, folder)
+            held = losses | await asyncio.to_thread(self._returned, live.copy, changes, manifest_ids)
+        if held:
+            published = await asyncio.to_thread(self._published_losses, live.copy)
             # A scan that has not looked for these changes would end the hold.
             async with live.lock:
-                live.apply(transitions.hold_changes, held)
+                live.apply(transitions.hold_changes, held, published)
                 live.local.unreported.update(held)
             await self._copies.save_if_possible(live)
             self._scanner.schedule(live, ())
         return {path: row for path, row in changes.items() if path not in held and not live.copy.holds(path)}
 
-    async def measure(
+    async def tally_of(
+        self,
+        live: LiveCopy,
+        folder: FolderConfig,
+        updates: RowChanges,
+        parent: Manifest | None,
+        manifest: Manifest,
+    ) -> Tally | None:
+        """Return what a version that is about to be published adds to the window, or None if the guard is off."""
+        losses, tally = await self._measure(live, folder, updates)
+        # The manifests cannot tell a confirmed loss from the others, and no later answer may undo that one.
+        if tally is None or parent is None or not losses or not live.copy.held.keys().isdisjoint(updates):
+            return tally
+        reverted = tuple(path_in_share(path) for path, loss in losses.items() if loss.kind == "reverted")
+        return replace(tally, versions=(LossyVersion(parent.id, manifest.id, reverted),))
+
+    def _earlier_manifests(self, live: LiveCopy, folder: FolderConfig) -> list[str]:
+        """Return the ids of the manifests to which a file can go back, newest first."""
+        # Pointing a link such as `current` at an earlier build is a deliberate rollback.
+        versions = () if folder.link else self._offers.offered_versions(live.copy.group, live.copy.share_id)
+        return [version.manifest_id for version in reversed(versions)]
+
+    async def _measure(
         self, live: LiveCopy, folder: FolderConfig, changes: RowChanges
     ) -> tuple[dict[str, HeldChange], Tally | None]:
         """Return the losses among the changes that were not judged before, and their tally if the guard is on."""
         copy = live.copy
         if folder.allow_mass_deletion or copy.base is None:
             return {}, None
-        # Pointing a link such as `current` at an earlier build is a deliberate rollback.
-        versions = () if folder.link else self._offers.offered_versions(copy.group, copy.share_id)
+        manifest_ids = self._earlier_manifests(live, folder)
 
         def run() -> tuple[dict[str, HeldChange], Tally]:
             new = {path: row for path, row in changes.items() if path not in copy.held}
             old = dict(self._store.index.rows_at(copy, new))
             losses, tally = _deleted_and_emptied(old, new)
-            reverted = self._reverted(old, new, (version.manifest_id for version in reversed(versions)))
+            reverted = self._in_history(_older_files(old, new), manifest_ids)
             return losses | reverted, replace(tally, reverted=len(reverted))
 
         return await asyncio.to_thread(run)
 
-    async def _losses_to_hold(
-        self, live: LiveCopy, folder: FolderConfig, losses: dict[str, HeldChange], new: Tally
-    ) -> dict[str, HeldChange]:
-        """Return those of the new losses whose kind has reached its threshold.
+    async def _is_accident(self, live: LiveCopy, folder: FolderConfig, new: Tally) -> bool:
+        """Return whether new changes bring any kind of loss to its threshold.
 
         Suppose that of 88 files, 48 deletions were published, 8 are held, and 4 are new. The index then has 40 rows,
         `earlier` counts 56 deletions, and 28 files are left. Additions count as negative deletions throughout.
@@ -88,36 +118,64 @@ class LossGuard:
         files_left -= new.deleted + sum(change.kind == "deleted" for change in held)
         # A send-only folder has no metadata directory, so it looks like an unmounted disk once it is empty.
         may_be_unmounted = not folder.receives and new.deleted > 0 and not files_left
-        kinds = set()
-        if may_be_unmounted or is_mass_loss(earlier, new, files_left):
-            kinds |= {"deleted", "emptied"}
-        if is_mass_revert(earlier + new):
-            kinds.add("reverted")
-        return {path: loss for path, loss in losses.items() if loss.kind in kinds}
+        return may_be_unmounted or is_mass_loss(earlier, new, files_left) or is_mass_revert(earlier + new)
 
-    def _reverted(
-        self, old: Mapping[str, Row], new: RowChanges, manifest_ids: Iterable[str]
-    ) -> dict[str, HeldChange]:
-        """Return the files that have become older, and have the content that one of the manifests lists. Blocks."""
-        older = {
-            path: row
-            for path, before in old.items()
-            if (row := new[path]) and row.is_file and row.signature.size_bytes
-            if row.content != before.content and row.signature.mtime_ns < before.signature.mtime_ns
-        }
+    def _in_history(self, files: Mapping[str, Row], manifest_ids: Iterable[str]) -> dict[str, HeldChange]:
+        """Return the files whose content one of the manifests lists at the same path. Blocks."""
         reverted: dict[str, HeldChange] = {}
         newer = None
-        for manifest in filter(None, map(self._store.manifest, manifest_ids if older else ())):
+        for manifest in filter(None, map(self._store.manifest, manifest_ids if files else ())):
             changed = set(manifest.changed_paths(newer)) if newer else None
-            for path, row in older.items():
+            for path, row in files.items():
                 if changed is None or path_in_share(path) in changed:
                     file = manifest.find(path_in_share(path))
                     if file is not None and file.file_hash == row.content:
                         reverted[path] = HeldChange("reverted", row.signature.mtime_ns)
-            if len(reverted) == len(older):
+            if len(reverted) == len(files):
                 break
             newer = manifest
         return reverted
+
+    def _returned(
+        self, copy: WorkingCopy, changes: RowChanges, manifest_ids: list[str]
+    ) -> dict[str, HeldChange]:
+        """Return the new files that the group has deleted before, and the directories that only they need. Blocks."""
+        old = dict(self._store.index.rows_at(copy, changes))
+        moved = {row.signature for path, row in old.items() if changes[path] is None and row.is_file}
+        base = self._store.manifest(copy.base.manifest_id) if copy.base else None
+        added = {
+            path: row
+            for path, row in changes.items()
+            if row and path not in old and path not in copy.held
+            if base and not base.has_path(path_in_share(path))
+        }
+        files = {path: row for path, row in added.items() if row.is_file and row.signature not in moved}
+        returned = self._in_history(files, manifest_ids)
+        directories = added.keys() & with_ancestors(map(parent_of, returned))
+        needed = with_ancestors(added.keys() - returned.keys() - directories)
+        return returned | dict.fromkeys(directories.difference(needed), HeldChange("reverted"))
+
+    def _published_losses(self, copy: WorkingCopy) -> dict[str, PublishedLoss]:
+        """Return the losses that this device has published within the window, and that the base still has. Blocks."""
+        losses = dict(copy.published_losses)
+        for tally in recent_tallies(copy.tallies, int(time.time() // 60)):
+            for version in tally.versions:
+                parent = self._store.manifest(version.parent_manifest_id)
+                if parent is not None and (manifest := self._store.manifest(version.manifest_id)):
+                    for path, loss in losses_between(parent, manifest, version.reverted_paths):
+                        losses[path] = with_later_loss(losses.get(path), loss)
+        base = self._store.manifest(copy.base.manifest_id) if copy.base else None
+        return unchanged_in(base, losses) if base else losses
+
+
+def _older_files(old: Mapping[str, Row], new: RowChanges) -> dict[str, Row]:
+    """Return the new rows of the files that have other content, and an earlier modification time."""
+    return {
+        path: row
+        for path, before in old.items()
+        if (row := new[path]) and row.is_file and row.signature.size_bytes
+        if row.content != before.content and row.signature.mtime_ns < before.signature.mtime_ns
+    }
 
 
 def _deleted_and_emptied(old: Mapping[str, Row], new: RowChanges) -> tuple[dict[str, HeldChange], Tally]:

@@ -323,7 +323,7 @@ def _is_folder(change: Change, row: Row | None) -> bool:
 
 def _is_same_change(held: HeldChange, change: Change) -> bool:
     if not isinstance(change, ScannedFile):
-        return held.kind == "deleted" and change is None
+        return held == HeldChange("deleted" if change is None else "reverted", 0, held.is_confirmed)
     if held.kind == "emptied":
         return not change.signature.size_bytes
     return held.kind == "reverted" and change.signature.mtime_ns == held.mtime_ns

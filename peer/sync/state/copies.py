@@ -332,7 +332,11 @@ class WorkingCopies:
 
     def held_paths(self, folder: FolderConfig) -> HeldPaths:
         """Return the paths of a folder that cannot be published now. Later scans do not modify the result."""
-        return {live: live.local.disk.issues for live in self.in_folder(folder) if live.local.disk.issues}
+        return {
+            live: live.local.disk.issues
+            for live in self.in_folder(folder)
+            if live.local.disk.issues or live.copy.published_losses
+        }
 
     # --- changes --------------------------------------------------------------------------------
 

@@ -46,6 +46,7 @@ from peer.home.records import (
     PathIssue,
     PendingPublish,
     PendingSwitch,
+    PublishedLoss,
     Selection,
     ShareRequest,
     StagingRecord,
@@ -211,23 +212,37 @@ def start_afresh(copy: WorkingCopy) -> WorkingCopy:
 # --- The loss guard ---
 
 
-def hold_changes(copy: WorkingCopy, changes: dict[str, HeldChange]) -> WorkingCopy:
-    return replace(copy, held=copy.held | changes)
+def hold_changes(
+    copy: WorkingCopy, changes: dict[str, HeldChange], published: dict[str, PublishedLoss]
+) -> WorkingCopy:
+    """Hold more changes. `published` replaces the published losses, and includes those of the tallies' versions."""
+    tallies = tuple(replace(tally, versions=()) for tally in copy.tallies)
+    return replace(copy, held=copy.held | changes, tallies=tallies, published_losses=published)
 
 
 def keep_holding(copy: WorkingCopy, paths: Container[str]) -> WorkingCopy:
     """Forget the held changes at all other paths. They are judged anew if they happen again."""
-    return replace(copy, held={path: change for path, change in copy.held.items() if path in paths})
+    held = {path: change for path, change in copy.held.items() if path in paths}
+    # If the user has undone every held change by hand, the question ends without an answer.
+    published = {} if copy.held and not held else copy.published_losses
+    return replace(copy, held=held, published_losses=published)
 
 
 def confirm_changes(copy: WorkingCopy, paths: Iterable[str]) -> WorkingCopy:
     confirmed = {path: replace(copy.held[path], is_confirmed=True) for path in paths if path in copy.held}
-    return replace(copy, held=copy.held | confirmed, tallies=())
+    return replace(copy, held=copy.held | confirmed, tallies=(), published_losses={})
 
 
-def undo_changes(copy: WorkingCopy) -> WorkingCopy:
+def undo_changes(copy: WorkingCopy, paths: Container[str]) -> WorkingCopy:
     """Have the next update undo held changes. Their rows must be rewound with this transition."""
-    return replace(recheck(copy), tallies=())
+    held = {path: change for path, change in copy.held.items() if path not in paths}
+    return replace(recheck(copy), held=held, tallies=())
+
+
+def forget_published_losses(copy: WorkingCopy, paths: Container[str]) -> WorkingCopy:
+    """Note that these losses were undone, or that their paths have changed since."""
+    remaining = {path: loss for path, loss in copy.published_losses.items() if path not in paths}
+    return replace(copy, published_losses=remaining)
 
 
 def add_tally(copy: WorkingCopy, tally: Tally) -> WorkingCopy:

@@ -1,18 +1,18 @@
 """Sums up the paths that the guards hold as one question for each guard.
 
-A *question* covers the paths that one guard holds in a synced folder until the user answers.
+A *question* covers the paths that one guard holds in a synced folder until the user answers. An accident is one
+question, whatever kinds of change it has caused.
 """
 
 from __future__ import annotations
 
 import asyncio
 import hashlib
-import time
-from collections.abc import Iterator
+from collections import Counter
+from collections.abc import Container, Iterator
 from typing import Final
 
-from peer.home.records import FolderConfig, Tally
-from peer.sync.planning.losses import recent_tallies
+from peer.home.records import FolderConfig
 from peer.sync.state.copies import HeldPaths
 from trimaran.formatting import format_count
 from trimaran.hints import command_line
@@ -34,6 +34,8 @@ QUESTIONS: Final[dict[str, tuple[str, dict[Answer, str]]]] = {
         {"ignore": "Ignore", "share": "Share anyway"},
     ),
 }
+# The codes of an accident, each with the answer that publishes it. Its question takes the more frequent code as its kind.
+ACCIDENT_ANSWERS: Final[dict[str, Answer]] = {"mass-deletion": "delete", "old-files": "revert"}
 
 
 async def open_questions(held: HeldPaths, folder: FolderConfig) -> list[Question]:
@@ -41,36 +43,73 @@ async def open_questions(held: HeldPaths, folder: FolderConfig) -> list[Question
     return await asyncio.to_thread(list, _questions(held, folder)) if held else []
 
 
+def accepts(question: Question, held: HeldPaths, answer: Answer) -> bool:
+    """Whether an answer fits a question. An accident with both kinds of change is published by either answer."""
+    if question.kind in ACCIDENT_ANSWERS and answer in ACCIDENT_ANSWERS.values():
+        codes = {question.kind, *(issue.code for issues in held.values() for issue in issues.values())}
+        return answer in map(ACCIDENT_ANSWERS.get, codes)
+    return answer in question.answers
+
+
 def _questions(held: HeldPaths, folder: FolderConfig) -> Iterator[Question]:
-    for kind, (message, answers) in QUESTIONS.items():
-        paths = []
-        for live, issues in held.items():
-            parent = live.copy.path.removesuffix(live.copy.top)
-            paths += [parent + path for path, issue in issues.items() if issue.code == kind]
-        if paths:
-            paths.sort()
-            yield Question(
-                id=hashlib.sha256(repr(paths).encode()).hexdigest()[:16],
-                kind=kind,
-                message=message.format(format_count(len(paths), "item")) + _already_published(kind, held),
-                paths=paths[:PATHS_MAX],
-                count=len(paths),
-                answers={key: label for key, label in answers.items() if key != "restore" or folder.receives},
-            )
+    paths = _paths(held, ACCIDENT_ANSWERS)
+    published = sorted(f"{live.copy.path}/{path}" for live in held for path in live.copy.published_losses)
+    if paths or published:
+        counts = Counter(issue.code for issues in held.values() for issue in issues.values())
+        kind = max(ACCIDENT_ANSWERS, key=counts.__getitem__)
+        answers = dict(QUESTIONS[kind][1])
+        if not paths or all(counts[code] for code in ACCIDENT_ANSWERS):
+            answers = {ACCIDENT_ANSWERS[kind]: "Keep these changes for everyone", "restore": "Undo them"}
+        if not folder.receives:
+            del answers["restore"]
+        yield _question(kind, _accident_message(counts, len(published), folder), paths, answers, published)
+    if paths := _paths(held, ["secrets"]):
+        message, answers = QUESTIONS["secrets"]
+        yield _question("secrets", message.format(format_count(len(paths), "item")), paths, answers, [])
 
 
-def _already_published(kind: str, held: HeldPaths) -> str:
-    """Describe the part of a slow accident that came before the question, which no answer undoes, or return ""."""
-    for live in held:
-        earlier, share = (
-            sum(recent_tallies(live.copy.tallies, int(time.time() // 60)), Tally()),
-            live.copy.label,
+def _paths(held: HeldPaths, codes: Container[str]) -> list[str]:
+    """Return the sorted absolute paths that are held with one of these codes."""
+    paths = []
+    for live, issues in held.items():
+        parent = live.copy.path.removesuffix(live.copy.top)
+        paths += [parent + path for path, issue in issues.items() if issue.code in codes]
+    return sorted(paths)
+
+
+def _question(
+    kind: str, message: str, paths: list[str], answers: dict[Answer, str], published: list[str]
+) -> Question:
+    return Question(
+        id=hashlib.sha256(repr(paths + published).encode()).hexdigest()[:16],
+        kind=kind,
+        message=message,
+        paths=paths[:PATHS_MAX],
+        count=len(paths),
+        answers=answers,
+        published_paths=published[:PATHS_MAX],
+        published_count=len(published),
+    )
+
+
+def _accident_message(counts: Counter[str], published_count: int, folder: FolderConfig) -> str:
+    sentences = [
+        QUESTIONS[code][0].format(format_count(counts[code], "item"))
+        for code in ACCIDENT_ANSWERS
+        if counts[code]
+    ]
+    if not sentences:
+        return (
+            f"{format_count(published_count, 'item')} that the group has lost could not be brought back yet."
         )
-        if kind == "mass-deletion" and earlier.deleted > 0:
-            files, undo = format_count(earlier.deleted, "more file"), command_line("restore", share)
-            return f" The group has already lost {files}. To undo that, use the trash, or run `{undo}`."
-        if kind == "old-files" and earlier.reverted > 0:
-            files, log = format_count(earlier.reverted, "more file"), command_line("log", share)
-            undo = command_line("restore", f"{share}/PATH", previous=True)
-            return f" {files} already went back for everyone. To undo that, see `{log}`, and run `{undo}`."
-    return ""
+    if not folder.receives and counts["mass-deletion"]:
+        # A send-only folder has no marker that would tell a mount point from an emptied directory.
+        missing = format_count(counts["mass-deletion"], "item")
+        sentences[0] = (
+            f"The folder lacks {missing} that the group still has. If its disk is not mounted, mount it."
+        )
+    if published_count:
+        lost = f"The group has already lost {format_count(published_count, 'more item')}"
+        undo = f". To undo that, see `{command_line('log', folder.target)}`, and use `restore`."
+        sentences.append(lost + (", which would be brought back too." if folder.receives else undo))
+    return " ".join(sentences)

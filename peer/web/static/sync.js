@@ -228,8 +228,13 @@ function Item({ title, answers, onShow, children }) {
     ${error && html`<${ErrorNote} error=${error} onClose=${clearError}/>`}</div>`;
 }
 
-function Question({ folder, question: { id, message, paths, count, answers } }) {
-  const names = paths.map((path) => shortPath(folder, path));
+function Question({ folder, question }) {
+  const { id, message, answers } = question;
+  const count = question.count + question.published_count;
+  const names = [
+    ...question.paths.map((path) => shortPath(folder, path)),
+    ...question.published_paths.map((path) => `${shortPath(folder, path)} (already published)`),
+  ];
   const send = (answer) => callAction("sync.answer", { shared: targetOf(folder), answer, question: id });
   return html`<${Item} title=${message} answers=${Object.entries(answers).map(([answer, label]) => [label, () => send(answer)])}>
     ${

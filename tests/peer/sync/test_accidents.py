@@ -14,6 +14,7 @@ from peer.sync.planning.losses import is_mass_loss, recent_tallies
 from testkit.files import arrives, read, write
 from testkit.peers.devices import Device, Devices, fast
 from testkit.waiting import until
+from trimaran.errors import UnfinishedError
 from trimaran.reports import Answer, SyncMode, SyncState
 
 SHARE = "boats/work"
@@ -113,15 +114,91 @@ async def test_a_slow_mass_deletion_asks_and_can_be_undone(team: Team) -> None:
     await team.ben_deletes("clients/b")
     await team.ben.restart()
     shutil.rmtree(team.bens / "clients/c")
-    assert "already lost 12 more files" in (await team.ben.until_asked("mass-deletion", 7)).message
+    asked = await team.ben.until_asked("mass-deletion", 7)
+    assert (
+        "already lost 12 more items" in asked.message
+        and str(team.bens / "clients/a/0") in asked.published_paths
+    )
     write(team.bens, {"other/0": None})
     await team.ben.until_asked("mass-deletion", 8)
     assert len(read(team.anas)) == 12
     await team.ben.sync.answer(SHARE, "restore")
-    await team.agree_on(documents("clients/c") | documents("other"))
-    await team.ben_deletes("clients")  # The answer has started the hour anew.
+    await team.agree_on(FILES)
+    await team.ben_deletes("other")  # The answer has started the hour anew.
     await team.ben.restore(SHARE)
     await team.agree_on(FILES)
+
+
+@pytest.mark.parametrize("answer", ["restore", "revert", "delete"])
+async def test_a_backup_that_is_mirrored_over_the_folder_is_one_question(team: Team, answer: Answer) -> None:
+    backup = shutil.copytree(team.bens, team.bens.with_name("backup"), ignore=shutil.ignore_patterns(".*"))
+    edits = documents("clients/a", "newer") | documents("clients/b", "newer") | {"new": "new"}
+    shutil.rmtree(write(team.anas, edits) / "other")
+    newer = edits | documents("clients/c")
+    await team.agree_on(newer)
+    await team.ben.stop()
+    shutil.copytree(backup, write(team.bens, new=None, own="own"), dirs_exist_ok=True)
+    await team.ben.start()
+    # Twelve old files, a deleted one, and six that have returned with their directory.
+    await team.ben.until_asked("old-files", 20)
+    await arrives(team.anas / "own", "own")
+    assert (team.anas / "new").exists() and not (team.anas / "other").exists()
+    await team.ben.sync.answer(SHARE, answer)
+    await team.agree_on((newer if answer == "restore" else FILES) | {"own": "own"})
+    assert (team.bens / "other").exists() == (answer != "restore")
+
+
+async def copy_backup_slowly(team: Team) -> dict[str, str]:
+    """Let Ben publish six old files and a deleted one, and be asked about six more. Return the files as they were."""
+    backup = shutil.copytree(team.bens, team.bens.with_name("backup"), ignore=shutil.ignore_patterns(".*"))
+    edits = documents("clients/a", "newer") | documents("clients/b", "newer")
+    write(team.anas, edits | {"other/0": None})
+    newer = {path: text for path, text in (FILES | edits).items() if path != "other/0"}
+    await team.agree_on(newer)
+    for directory in ("clients/a", "other"):
+        shutil.copytree(backup / directory, team.bens / directory, dirs_exist_ok=True)
+    await team.agree_on(FILES | documents("clients/b", "newer"))
+    shutil.copytree(backup / "clients/b", team.bens / "clients/b", dirs_exist_ok=True)
+    assert (await team.ben.until_asked("old-files", 6)).published_count == 6
+    return newer
+
+
+async def test_a_backup_that_is_copied_slowly_is_undone_except_for_additions_and_later_edits(
+    team: Team,
+) -> None:
+    newer = await copy_backup_slowly(team)
+    write(team.anas, later := {"clients/a/0": "edited after the accident"})
+    await arrives(team.bens / "clients/a/0", "edited after the accident")
+    await team.ben.restart()
+    await team.ben.sync.answer(SHARE, "restore")
+    await team.agree_on(newer | later | {"other/0": FILES["other/0"]})
+
+
+async def test_the_published_part_of_an_accident_waits_for_a_device_that_has_the_files(team: Team) -> None:
+    newer = await copy_backup_slowly(team)
+    await team.ana.stop()
+    await team.ben.restart(timings=fast(give_up_seconds=1, restore_wait_seconds=1))
+    with pytest.raises(UnfinishedError):
+        await team.ben.sync.answer(SHARE, "restore")
+    await team.ben.restart(timings=fast())
+    assert (await team.ben.until_asked("mass-deletion", 0)).published_count == 6
+    await team.ana.start()
+    await team.ben.sync.answer(SHARE, "restore")
+    await team.agree_on(newer | {"other/0": FILES["other/0"]})
+
+
+async def test_restore_brings_back_no_withdrawn_file_and_undoes_no_move(team: Team) -> None:
+    write(team.bens, secret="published by mistake")
+    await arrives(team.anas / "secret", "published by mistake")
+    leak = (await team.ben.log(SHARE))[-1].version
+    (write(team.bens, secret=None) / "other").rename(team.bens / "moved")
+    files = {path.replace("other/", "moved/"): text for path, text in FILES.items()}
+    await team.agree_on(files)
+    await team.ben.rm(f"{SHARE}@{leak}")
+    (team.bens / "clients").rename(team.bens.with_name("bin"))
+    await team.ben.until_asked("mass-deletion", 22)
+    await team.ben.sync.answer(SHARE, "restore")
+    await team.agree_on(files)
 
 
 async def test_emptied_files_count_as_lost(team: Team) -> None:
