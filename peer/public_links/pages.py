@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from html import escape
 from typing import Final
 
-from peer.public_links.links import PublicLink, link_path
+from peer.public_links.records import PublicLink, link_path
 from state_machine.schema.timestamps import rfc3339
 from trimaran.formatting import format_size, format_time
 

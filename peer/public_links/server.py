@@ -11,7 +11,7 @@ aborted as soon as its link may no longer be served.
 
 `PublicLinks.find` returns None for a link that is permanently invalid (404), and `group_if_servable` returns
 None for a link that may only be suspended (503). The user's files can change at any time, so their data must
-be read through the store, which verifies it.
+be read through `PublicLinks.read_range`, which verifies it.
 """
 
 from __future__ import annotations
@@ -38,12 +38,12 @@ from peer.home.records import GroupKey
 from peer.manifest import FileEntry, FolderEntry, LinkEntry, Manifest
 from peer.paths import base_name
 from peer.public_links import pages
-from peer.public_links.links import PublicLink, PublicLinks
+from peer.public_links.links import PublicLinks
 from peer.public_links.ranges import content_range, requested_range
+from peer.public_links.records import PublicLink
 from peer.settings import PublicLinkAddress
 from peer.sharing.listener import SERVER_NAME, LimitedServer, connection_of
 from peer.sharing.uploads import Uploads, reset
-from peer.storage.store import Store
 from peer.supervision.supervisor import Supervisor
 from peer.swarm.swarm import Swarms
 from peer.tracker.local_addresses import LocalAddresses
@@ -72,7 +72,6 @@ class PublicLinkServer:
     """Serves the public links within the peer's upload limit. Use it only on the event loop."""
 
     _links: PublicLinks
-    _store: Store
     _swarms: Swarms
     _uploads: Uploads
     _piece_threads: Executor
@@ -270,8 +269,8 @@ class PublicLinkServer:
     ) -> bool:
         """Stream a byte range of a file, within the upload limit.
 
-        Return False if some data is unavailable or the link may no longer be served. The store verifies
-        the hashes of what it reads, because an HTTP client cannot.
+        Return False if some data is unavailable or the link may no longer be served. The hashes of
+        all data are verified, because an HTTP client cannot.
         """
         start, end = part.start, part.stop
         loop = asyncio.get_running_loop()
@@ -281,7 +280,8 @@ class PublicLinkServer:
             if not block:
                 read = await loop.run_in_executor(
                     self._piece_threads,
-                    self._store.read_range,
+                    self._links.read_range,
+                    link,
                     group,
                     entry,
                     start,

@@ -15,24 +15,21 @@ import os
 import time
 from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
 from cluster.api.durable_files import write_durably
 from peer.bencoding import bencode
 from peer.home.records import GroupKey
 from peer.manifest import Manifest
-from peer.public_links.links import PublicLink, PublicLinks, link_path
-from peer.storage.store import Store
+from peer.public_links.links import PROGRESS_SECONDS, PublicLinks
+from peer.public_links.records import PublicLink, link_path, progress_of
 from peer.storage.threads import FileThreads, OnRead
 from trimaran.errors import ConflictError, IntegrityError, TrimaranError, UsageError
 from trimaran.hints import command_line
-from trimaran.reports import OnProgress, Progress, State
-
-PROGRESS_SECONDS: Final = 0.25
+from trimaran.reports import OnProgress
 
 
 async def write_torrent(
-    store: Store,
     file_threads: FileThreads,
     links: PublicLinks,
     link: PublicLink,
@@ -51,7 +48,7 @@ async def write_torrent(
     if group is None or manifest is None:
         raise _source_changed_error(link)
     info = _info_dictionary(
-        link, manifest, await _hash_pieces(store, file_threads, link, group, manifest, on_progress)
+        link, manifest, await _hash_pieces(links, file_threads, link, group, manifest, on_progress)
     )
     await asyncio.to_thread(write_durably, path, _torrent(link, info, links.url), mode=0o600)
     link.torrent = str(path)
@@ -60,21 +57,21 @@ async def write_torrent(
 
 
 async def _hash_pieces(
-    store: Store,
+    links: PublicLinks,
     file_threads: FileThreads,
     link: PublicLink,
     group: GroupKey,
     manifest: Manifest,
     on_progress: OnProgress,
 ) -> list[bytes]:
-    """Return the SHA-1 of each piece. The store verifies what it reads, so damaged data is never hashed."""
+    """Return the SHA-1 of each piece. Every read is verified, so damaged data is never hashed."""
 
     def hash_piece(index: int, _: OnRead) -> bytes:
         digest = hashlib.sha1()  # noqa: S324 - BEP 3 requires SHA-1
         start, end = manifest.piece_range(index)
         for _number, file_start, file in manifest.files_in(start, end):
-            data = store.read_range(
-                group, file, max(0, start - file_start), min(file.size_bytes, end - file_start)
+            data = links.read_range(
+                link, group, file, max(0, start - file_start), min(file.size_bytes, end - file_start)
             )
             if data is None:
                 raise _source_changed_error(link)
@@ -87,7 +84,7 @@ async def _hash_pieces(
         hashes.append(await file_threads.run(partial(hash_piece, index), author=None))
         if time.monotonic() - reported_at > PROGRESS_SECONDS:
             reported_at = time.monotonic()
-            on_progress(_progress(link, index * manifest.piece_bytes, reported_at - started_at))
+            on_progress(progress_of(link, index * manifest.piece_bytes, reported_at - started_at))
     return hashes
 
 
@@ -123,17 +120,6 @@ def _torrent(link: PublicLink, info: dict[bytes, Any], url: str) -> bytes:
         b"comment": f"A private link, without DHT and peer exchange. If it has expired, ask {link.made_by}.".encode(),
     }
     return bytes(bencode(torrent))
-
-
-def _progress(link: PublicLink, done_bytes: int, seconds: float) -> Progress:
-    return Progress(
-        group=link.group,
-        name=link.name,
-        state=State.HASHING,
-        done_bytes=done_bytes,
-        size_bytes=link.size_bytes,
-        rate_bytes_per_second=done_bytes / seconds,
-    )
 
 
 def _source_changed_error(link: PublicLink) -> TrimaranError:

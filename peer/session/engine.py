@@ -191,10 +191,9 @@ class Engine:
             limits_by_network=settings.is_send_link,
         )
         self.server.http.intercept = self.dialer.rendezvous.take_reversal
-        self.public_links = PublicLinks(agent, self.store, offers, settings.public_links)
+        self.public_links = PublicLinks(agent, self.store, offers, self.file_threads, settings.public_links)
         self.public_link_server = PublicLinkServer(
             self.public_links,
-            store,
             self.swarms,
             self.server.uploads,
             self.piece_threads,
@@ -249,6 +248,7 @@ class Engine:
         self.tasks.supervise("the cleanup of streaming reads", self.readings.run_cleanup)
         self.tasks.supervise("the check of public links", self.public_links.run_revalidation)
         self.tasks.supervise("the check of linked files", self.public_links.run_file_checks)
+        self.tasks.supervise("the upkeep of linked content", self.public_links.run_upkeep)
         self.tasks.supervise("the saving of public links", self.public_links.setting.run_autosave)
         await self.agent.start()
         self.sync.reconciler.start()

@@ -18,7 +18,7 @@ from peer.errors import not_signed_in_error, translated_errors
 from peer.home.account import Account
 from peer.home.home import Home, record_owner_name
 from peer.home.identity import Identity, SignIn, adopt_next_identity
-from peer.public_links.links import saved_public_links
+from peer.public_links.records import saved_public_links
 from peer.replica.replicas import saved_replica_reports
 from peer.session.accounts import AccountSession
 from peer.session.engine import Engine
@@ -244,8 +244,7 @@ class LocalSession(AccountSession):
     async def public_links(self) -> list[PublicLinkInfo]:
         if self.engine is None:
             return await asyncio.to_thread(saved_public_links, self.database)
-        links = self.engine.public_links
-        return [await links.report(link) for link in list(links)]
+        return await self.engine.public_links.reports()
 
     async def serve(self) -> None:
         """Seed all shares, resume downloads and sync groups, now and after each later login."""

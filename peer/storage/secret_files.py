@@ -42,7 +42,7 @@ _SECRET_FOLDERS: Final = (
         "the home of a peer, with its keys",
         HOME_MARKERS,
         re.compile(
-            r"peer\.key|(next-)?login\.pem|links|manifests|history|restored"
+            r"peer\.key|(next-)?login\.pem|links|linked|manifests|history|restored"
             r"|state\.db(-wal|-shm)?|next-identity|joining-(?s:.*)|tracker-offer"
         ),
     ),

@@ -240,7 +240,7 @@ async def public_link(world: World) -> Probe:
                 return {200: True, 404: False, 503: None}[response.status]
         # A peer without public links does not listen for them.
         except aiohttp.ClientConnectionError:
-            return None if await world.ben.links.list() else False
+            return None if any(not listed.ended_at for listed in await world.ben.links.list()) else False
 
     world.revokers.append(unlink)
     return probe

@@ -29,6 +29,13 @@ class PublicLinkInfo(FrozenStruct):
     torrent: str | None = None  # The path of the .torrent file, if one was written.
     info_hash: str | None = None  # The torrent's info hash, in hex.
     path: str = ""  # The linked file, relative to the share. Empty for the whole share.
+    version: int = 0  # The version that the link serves, or 0 if that is not known yet.
+    is_outdated: bool = False  # The current version has other content.
+    # This device has its own copy of the content. Without one, the link ends early if its version leaves the history.
+    is_kept: bool = False
+    ended_at: str | None = (
+        None  # Set if the link has ended before its date. `reason` says why, and `url` is empty.
+    )
 
     @property
     def shared(self) -> str:

@@ -25,6 +25,7 @@ const move = ({ group, name, path }, parts) =>
 function EndingLinks({ entry: { group, name, path } }) {
   const { data: links = [] } = useQuery("links.list", {});
   const linked = links
+    .filter((link) => !link.ended_at)
     .filter((link) => link.group === group && link.name === name && `${link.path}/`.startsWith(`${path}/`))
     .map(nameOf);
   const names = [...new Set(linked)];

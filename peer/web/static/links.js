@@ -185,6 +185,8 @@ export function createPublicLink(file, entry) {
     );
   const renderResult = (created) => html`<${CopyField} text=${created.url} label="Link"/>
     <p>Anyone with this link can download <bdi>${name}</bdi> until ${formatTime(created.expires_at)}. You can revoke it under People.</p>
+    <p>It serves version ${created.version}, even after a later change.</p>
+    <${Warning} text=${!created.is_kept && "This device could not keep a copy, so the link stops working if that version is overwritten."}/>
     <${Warning} text=${!created.encrypted && "The connection is not encrypted: others on the network can read the link and the file."}/>`;
   return showDialog((close) => {
     return html`<${SecretDialog} title=${`Public link to ${name}`} yes="Create link" create=${create} renderResult=${renderResult}
@@ -226,17 +228,18 @@ export function PublicLinks({ group: { name: group, role, owner, changes, public
           label: `public link to ${link.path || link.name}`,
           cells: [
             link.path ? `${link.name}/${link.path}` : link.name,
-            link.reason ? warningText(link.reason) : formatTime(link.expires_at),
+            link.is_outdated ? warningText(`${link.version} (outdated)`) : link.version || "",
+            link.reason ? warningText(link.ended_at ? `Ended: ${link.reason}` : link.reason) : formatTime(link.expires_at),
             formatSize(link.fetched_bytes),
           ],
           items: [
-            {
+            link.url && {
               text: "Copy link",
               onClick: () =>
                 run(() => navigator.clipboard.writeText(link.url).then(() => showToast("Copied."))),
             },
             {
-              text: "Revoke",
+              text: link.ended_at ? "Remove from the list" : "Revoke",
               danger: true,
               onClick: () => run(() => callAction("links.revoke", { link: link.id })),
             },
@@ -247,7 +250,7 @@ export function PublicLinks({ group: { name: group, role, owner, changes, public
     isKnown &&
     role === "owner" &&
     html`<button onClick=${() => run(toggle)}>${isAllowed ? "Disable" : "Enable"} public links</button>`;
-  return html`<${List} title="Public links" columns=${["File", "Expires", "Downloaded"]} rows=${rows} error=${error} button=${button}
+  return html`<${List} title="Public links" columns=${["File", "Version", "Expires", "Downloaded"]} rows=${rows} error=${error} button=${button}
     outcome=${outcome}
     empty=${
       isAllowed

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import shutil
 import ssl
 import threading
 from collections.abc import AsyncIterator, Iterator
@@ -11,6 +12,7 @@ from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 from urllib.parse import unquote
 
 import aiohttp
@@ -24,9 +26,10 @@ from yarl import URL
 from cluster.api.durable_files import write_durably
 from cluster.api.tasks import cancel_and_wait
 from peer.manifest import Manifest
-from peer.public_links.links import PublicLink, PublicLinks
+from peer.public_links.links import PublicLinks
+from peer.public_links.records import PublicLink
 from peer.settings import PublicLinkAddress
-from testkit.files import corrupt, write
+from testkit.files import arrives, corrupt, write
 from testkit.network.ports import free_ports
 from testkit.peers.devices import Device, Devices, fails
 from testkit.peers.raw_member import raw_member
@@ -265,10 +268,16 @@ async def test_links_have_the_same_url_after_a_restart(
 async def test_corrupt_data_is_never_served(ana: Device, http: aiohttp.ClientSession, tmp_path: Path) -> None:
     _, link = await share_and_link(ana, tmp_path)
     corrupt(tmp_path / NAME)
+    assert await status(http, link.url) == 200
+    corrupt(max(copies_of_linked_files(ana), key=lambda file: file.stat().st_size))
     with pytest.raises(TrimaranError) as rejected:
         await ana.links.create(f"boats/{NAME}", valid_seconds=60, torrent=tmp_path / "torrent")
-    assert rejected.value.exit_code is Exit.INTEGRITY
+    assert rejected.value.code in ("source-changed", "not-shared-here")
     assert await status(http, link.url) == 503
+
+
+def copies_of_linked_files(device: Device) -> list[Path]:
+    return [path for path in device.home.glob("linked/*/*") if path.is_file()]
 
 
 async def test_conditional_requests_and_the_server_header(
@@ -302,7 +311,7 @@ async def test_a_new_version_keeps_the_grant(devices: Devices, ana: Device, tmp_
 
 
 @pytest.mark.usefixtures("large_shares")
-async def test_a_link_serves_the_unchanged_files_after_a_new_version_and_nothing_later(
+async def test_a_link_serves_its_own_files_after_a_new_version_and_nothing_later(
     devices: Devices, ana: Device, http: aiohttp.ClientSession, tmp_path: Path
 ) -> None:
     (folder := tmp_path / "boat").mkdir()
@@ -327,10 +336,10 @@ async def test_a_link_serves_the_unchanged_files_after_a_new_version_and_nothing
                 return False
 
             await until(is_served)
-        for name, content in (("hull", hull), ("mast", b"mast")):
+        for name, content in (("hull", hull), ("sail", sail), ("mast", b"mast")):
             async with http.get(link.url + name) as response:
                 assert (response.status, await response.read()) == (200, content)
-        assert [await status(http, link.url + name) for name in ("sail", "later", "moved")] == [503, 404, 404]
+        assert [await status(http, link.url + name) for name in ("later", "moved")] == [404, 404]
         async with http.get(link.url) as response:
             page = await response.text()
         assert ("hull" in page, "/later" in page, "/moved" in page) == (True, False, False)
@@ -449,9 +458,21 @@ async def test_a_link_to_one_file_lasts_as_long_as_its_content(
     else:
         await ana.unshare("boats/site", force=True)
     await eventually(lambda: status(http, link.url), lambda found: found == 404)
-    await eventually(ana.links.list, lambda links: not links)
+    (ended,) = await eventually(ana.links.list, lambda links: links[0].ended_at)
+    assert {"deleted": "moved or deleted", "unshared": "no longer shares"}.get(end, end) in ended.reason
+    await until(lambda: not copies_of_linked_files(ana))
+    await ana.restart(public_links=PublicLinkAddress())
+    assert await ana.links.list() == [ended] and ended.url == ""
+    assert link.url.split("/")[-2].encode() not in (
+        ana.internals.session.database.setting("public-links") or b""
+    )
+    await ana.links.revoke(link.url)
+    assert await ana.links.list() == []
     await ana.share(write(site, offer="first"), force=True)
-    assert await status(http, link.url) == 404
+    with suppress(
+        aiohttp.ClientConnectionError
+    ):  # A daemon that starts without links does not listen for them.
+        assert await status(http, link.url) == 404
 
 
 @pytest.mark.parametrize("is_withdrawn", [False, True])
@@ -475,3 +496,60 @@ async def test_a_link_to_one_file_survives_pruning_but_no_withdrawal_while_its_d
     await ana.start(public_links=PublicLinkAddress())
     await until(lambda: (tmp_path / "anas/notes").read_text() == "22")
     await eventually(lambda: status(http, link.url), lambda found: found == (404 if is_withdrawn else 200))
+
+
+async def save_until_pruned(editor: Device, file: Path, version: int) -> None:
+    """Overwrite a synced file in place until the history has lost a version."""
+    for number in range(30):
+        history = await editor.log("boats/site")
+        if version not in [listed.version for listed in history]:
+            return
+        file.write_text(f"save {number}")
+        await eventually(
+            lambda: editor.log("boats/site"), lambda later: later[-1].version > history[-1].version
+        )
+
+
+@pytest.mark.parametrize(
+    ("shared", "editor"), [("site/quote", "ana"), ("site/quote", "ben"), ("site", "ben")]
+)
+async def test_a_link_keeps_its_content_whoever_prunes_it_until_any_later_withdrawal(
+    devices: Devices, ana: Device, http: aiohttp.ClientSession, tmp_path: Path, shared: str, editor: str
+) -> None:
+    ben, content = await devices.add("ben"), os.urandom(700_001)
+    await ana.sync.add("boats/site", write(tmp_path / "ana.site", quote="draft"))
+    await ben.sync.add("boats/site", tmp_path / "ben.site")
+    await arrives(tmp_path / "ben.site/quote", "draft")
+    (tmp_path / "ana.site/quote").write_bytes(content)
+    await until(lambda: (tmp_path / "ben.site/quote").read_bytes() == content)
+    link = await ana.links.create(f"boats/{shared}")
+    url = link.url + ("quote" if link.kind == "folder" else "")
+    assert link.is_kept and not link.is_outdated
+
+    await save_until_pruned(ana if editor == "ana" else ben, tmp_path / f"{editor}.site/quote", link.version)
+    await ana.restart(public_links=PublicLinkAddress())
+    (listed,) = await eventually(ana.links.list, lambda links: not links[0].reason)
+    assert (listed.version, listed.is_outdated) == (link.version, True)
+    async with http.get(url) as response:
+        assert await response.read() == content
+
+    await ana.rm(f"boats/site@{(await ana.log('boats/site'))[-2].version}")
+    await until_gone(http, link)
+    assert "withdrawn" in (await ana.links.list())[0].reason
+
+
+async def test_without_space_for_a_copy_a_link_says_so_and_ends_with_its_version(
+    ana: Device, http: aiohttp.ClientSession, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await ana.sync.add("boats/site", site := write(tmp_path / "site", quote="draft"))
+    await eventually(lambda: ana.ls("boats"))
+    write(site, quote="final")
+    await eventually(lambda: ana.log("boats/site"), lambda versions: len(versions) == 2)
+    await ana.until_sync(lambda folder: folder.sync_state == "up-to-date")
+    with monkeypatch.context() as patch:
+        patch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=0))
+        link = await ana.links.create("boats/site/quote")
+    assert not link.is_kept and await status(http, link.url) == 200
+    await save_until_pruned(ana, site / "quote", link.version)
+    await until_gone(http, link)
+    assert "no space" in (await ana.links.list())[0].reason
