@@ -109,7 +109,7 @@ class DiskSpace:
         if excess_bytes > 0 and (
             lacking_bytes := self._history.make_room(trash, excess_bytes, frees_home=False)
         ):
-            message = "it would exceed the group's quota"
+            message = "it would exceed this folder's --quota"
             if trash_bytes:
                 message += (
                     f"; {format_size(trash_bytes)} of it is in the trash, see: {command_line('trash list')}"

@@ -73,6 +73,8 @@ async def test_the_paths_that_the_disk_cannot_hold_are_named(
     await ben.sync.add(SHARE, disk)
     report = await ben.until_sync(lambda report: report.sync_state is SyncState.PARTIAL)
     assert {Path(skipped.path).name for skipped in report.conflicts} >= {"readme", "why?", "a:b", "link"}
+    reasons = {Path(skipped.path).name: skipped.reason for skipped in report.conflicts}
+    assert reasons["why?"] == reasons["a:b"] == "this disk cannot store its name"
     assert (disk / "photo").stat().st_mtime < time.time()
 
     write(disk, run="by ben")
