@@ -10,7 +10,7 @@ from golden_files import GOLDEN_DIRECTORY, RELEASED_DIRECTORIES
 
 # Names that have changed in the source, but are not part of any format: classes, and the fields of arrays. Each key
 # is a text in the files of a release, and the value replaces it before the comparison.
-RENAMED: dict[str, str] = {}
+RENAMED: dict[str, str] = {"links._Saved": "SavedLinks"}
 # Content is identified by hashes, so these samples may not even grow.
 IMMUTABLE = (
     "chunk_boundaries.txt",

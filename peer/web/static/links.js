@@ -229,7 +229,9 @@ export function PublicLinks({ group: { name: group, role, owner, changes, public
           cells: [
             link.path ? `${link.name}/${link.path}` : link.name,
             link.is_outdated ? warningText(`${link.version} (outdated)`) : link.version || "",
-            link.reason ? warningText(link.ended_at ? `Ended: ${link.reason}` : link.reason) : formatTime(link.expires_at),
+            link.reason
+              ? warningText(link.ended_at ? `Ended: ${link.reason}` : link.reason)
+              : formatTime(link.expires_at),
             formatSize(link.fetched_bytes),
           ],
           items: [

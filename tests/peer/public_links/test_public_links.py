@@ -25,6 +25,7 @@ from yarl import URL
 
 from cluster.api.durable_files import write_durably
 from cluster.api.tasks import cancel_and_wait
+from cluster.api.types import FileView
 from peer.manifest import Manifest
 from peer.public_links.links import PublicLinks
 from peer.public_links.records import PublicLink
@@ -505,9 +506,12 @@ async def save_until_pruned(editor: Device, file: Path, version: int) -> None:
         if version not in [listed.version for listed in history]:
             return
         file.write_text(f"save {number}")
-        await eventually(
-            lambda: editor.log("boats/site"), lambda later: later[-1].version > history[-1].version
-        )
+        await eventually(partial(editor.log, "boats/site"), partial(is_newer, history[-1].version))
+    raise AssertionError(f"version {version} is never pruned")
+
+
+def is_newer(version: int, history: list[FileView]) -> bool:
+    return history[-1].version > version
 
 
 @pytest.mark.parametrize(
@@ -520,8 +524,11 @@ async def test_a_link_keeps_its_content_whoever_prunes_it_until_any_later_withdr
     await ana.sync.add("boats/site", write(tmp_path / "ana.site", quote="draft"))
     await ben.sync.add("boats/site", tmp_path / "ben.site")
     await arrives(tmp_path / "ben.site/quote", "draft")
-    (tmp_path / "ana.site/quote").write_bytes(content)
-    await until(lambda: (tmp_path / "ben.site/quote").read_bytes() == content)
+    (tmp_path / f"{editor}.site/quote").write_bytes(content)  # Only a version's author prunes it.
+    await until(
+        lambda: all((tmp_path / f"{user}.site/quote").read_bytes() == content for user in ("ana", "ben"))
+    )
+    await ana.until_sync(lambda folder: folder.sync_state == "up-to-date")
     link = await ana.links.create(f"boats/{shared}")
     url = link.url + ("quote" if link.kind == "folder" else "")
     assert link.is_kept and not link.is_outdated
