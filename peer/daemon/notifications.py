@@ -21,7 +21,7 @@ from urllib.parse import quote
 import msgspec
 
 from peer.home.saved_setting import SavedSetting
-from peer.paths import base_name, conflict_original_path
+from peer.paths import base_name
 from peer.rpc.admin import groups, tracker_offers
 from peer.rpc.host import Host
 from peer.rpc.shares.sync_devices import NO_SOURCE_CODES
@@ -59,12 +59,11 @@ def folder_notices(folder: SyncFolder) -> Iterator[Notice]:
     name = folder.name or folder.group
     for question in folder.questions:
         yield Notice((folder.folder, question.kind), f"{name}: {question.message}")
-    for conflict in folder.conflicts:
-        if conflict.code == "conflict" and folder.mode != "mirror":
-            original = conflict_original_path(base_name(conflict.path))
-            yield Notice(
-                (conflict.path,), f"{name}: {original} was changed on two devices. Both versions are kept."
-            )
+    originals = (conflict.original for conflict in folder.conflicts if conflict.code == "conflict")
+    for original in dict.fromkeys(originals) if folder.mode != "mirror" else ():
+        yield Notice(
+            (original,), f"{name}: {base_name(original)} was changed on two devices. Both versions are kept."
+        )
     # A laptop that is offline without changes, or a file that is still being written, needs nobody.
     is_stuck = (
         folder.sync_state in (SyncState.STALLED, SyncState.BLOCKED, SyncState.PARTIAL)

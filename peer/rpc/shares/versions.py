@@ -2,6 +2,8 @@ from __future__ import annotations
 
 import asyncio
 import os
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import nullcontext, suppress
 from pathlib import Path
 
@@ -10,6 +12,7 @@ from msgspec.structs import replace
 from cluster.api import types as t
 from peer.errors import require_valid_name
 from peer.manifest import Entry, FileEntry, FolderEntry, Manifest
+from peer.paths import base_name, parent_of
 from peer.rpc.host import Host, handles
 from peer.rpc.shares.conflicts import change_files, keeping_private
 from peer.rpc.shares.files import show_file
@@ -119,18 +122,16 @@ def differences(old: Manifest, new: Manifest, name: str, within: str = "") -> li
     def size(entry: Entry | None) -> int | None:
         return entry.size_bytes if isinstance(entry, FileEntry) else None
 
-    def content(entry: Entry) -> bytes | None:
-        return entry.file_hash if isinstance(entry, FileEntry) else None
-
     before, after = leaves(old, new), leaves(new, old)
     removed = before.keys() - after.keys()
-    moved = {content(before[path]): path for path in sorted(removed, reverse=True) if size(before[path])}
+    renames = _renames(
+        (before[path] for path in sorted(removed)),
+        [after[path] for path in sorted(after.keys() - before.keys())],
+    )
+    removed.difference_update(renames.values())
     found = []
     for path, now in sorted(after.items()):
-        was = before.get(path)
-        old_path = moved.pop(content(now), None) if was is None else None
-        if old_path is not None:
-            removed.remove(old_path)
+        was, old_path = before.get(path), renames.get(path)
         found.append(
             r.Difference(
                 path=path,
@@ -142,6 +143,33 @@ def differences(old: Manifest, new: Manifest, name: str, within: str = "") -> li
         )
     found += [r.Difference(path=path, change="removed", old_bytes=size(before[path])) for path in removed]
     return sorted(found, key=lambda difference: difference.path)
+
+
+def _renames(removed: Iterable[Entry], added: Sequence[Entry]) -> dict[str, str]:
+    """Return the old path of each added file that has the content of a removed one.
+
+    Among files with the same content, those that have more in common are paired first. A rename keeps the
+    modification time, and usually the name or the directory.
+    """
+    sources = {entry.path: entry for entry in removed if isinstance(entry, FileEntry) and entry.size_bytes}
+    renames: dict[str, str] = {}
+    likenesses: tuple[Callable[[FileEntry], object], ...] = (
+        lambda file: (file.mtime_ns, base_name(file.path)),
+        lambda file: (file.mtime_ns, parent_of(file.path)),
+        lambda file: file.mtime_ns,
+        lambda file: base_name(file.path),
+        lambda file: None,
+    )
+    for likeness in likenesses:
+        candidates = defaultdict(list)
+        for source in reversed(sources.values()):
+            candidates[source.file_hash, likeness(source)].append(source.path)
+        for entry in added if sources else ():
+            if not isinstance(entry, FileEntry) or entry.path in renames:
+                continue
+            if paths := candidates.get((entry.file_hash, likeness(entry))):
+                renames[entry.path] = sources.pop(paths.pop()).path
+    return renames
 
 
 async def find_trash(host: Host, below: Path | None) -> tuple[Trash, list[TrashRow]]:

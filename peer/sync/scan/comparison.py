@@ -97,7 +97,7 @@ class Comparison:
                 self._find_publishable(folder, rows, found)
             else:
                 self._find_deviations(folder, rows, found)
-            for path in (*rows, *found.changes, *found.added):
+            for path in (*rows, *found.changes, *found.added, *found.issues, *found.ignored):
                 if _is_outermost_conflict_copy(path) and os.path.lexists(copy.folder / path):
                     found.conflicts[path] = None
         for path in found.changes.keys() & copy.held.keys():
@@ -172,10 +172,13 @@ class Comparison:
         options = saved_scan_options(self.store, copy, folder)
         # Known files skip the ignore patterns and most checks for secrets. Every edit is checked, because a member
         # could send a harmless file with a secret's name, and could even make this device publish it once.
-        shared = PathsWhere(
-            lambda path: path in rows and rows[path].is_file and rows[path].scope is ContentScope.GROUP
+        known = PathsWhere(
+            lambda path: _is_shared(rows.get(path)) and rows[path].status is FileStatus.UNCHANGED
         )
-        known = PathsWhere(lambda path: path in shared and rows[path].status is FileStatus.UNCHANGED)
+        # A partial scan of a conflict copy has not read the row of its original.
+        shared = PathsWhere(
+            lambda path: any(_is_shared(row) for _, row in self.store.index.rows_at(copy, [path]))
+        )
         unchanged = PathsWhere(lambda path: rows.get(path) is _UNCHANGED_ROW)
         try:
             scanned = scan(
@@ -315,6 +318,10 @@ def is_behind_link(copy: WorkingCopy, path: str) -> bool:
     """Whether a path, or a directory between it and the working copy's root, is a symlink."""
     parent = parent_of(copy.path)
     return any(os.path.islink(f"{parent}/{part}") for part in with_ancestors([path]) if "/" in part)  # noqa: PTH114 - faster
+
+
+def _is_shared(row: Row | None) -> bool:
+    return row is not None and row.is_file and row.scope is ContentScope.GROUP
 
 
 def _is_folder(change: Change, row: Row | None) -> bool:

@@ -338,6 +338,7 @@ def _conflict_copy(path: Path, original: str) -> Conflict:
     return Conflict(
         path=str(path),
         reason=f"a conflicting version of {base_name(original)}; merge it, and delete this copy",
+        original=str(path.with_name(base_name(original))),
     )
 
 

@@ -52,8 +52,17 @@ const act = (action, folder) =>
 export const conflictsOf = (folder) =>
   folder.conflicts.filter(({ code }) => code === "conflict" && folder.mode !== "mirror");
 
+/** Return the paths of the conflict copies, as one array for each file that has any. */
+function copiesByFile(folder) {
+  const byFile = new Map();
+  for (const { original, path } of conflictsOf(folder)) {
+    byFile.set(original, [...(byFile.get(original) ?? []), path]);
+  }
+  return [...byFile.values()];
+}
+
 export const countAnswers = (folders) =>
-  folders.reduce((sum, folder) => sum + folder.questions.length + conflictsOf(folder).length, 0);
+  folders.reduce((sum, folder) => sum + folder.questions.length + copiesByFile(folder).length, 0);
 
 /** Split an absolute path into its share's `name`, and the `inner` path. `path` starts with the share's name on disk. */
 export function locate(folder, absolutePath) {
@@ -199,8 +208,10 @@ function Items({ folder, members }) {
     ...folder.questions.map(
       (question) => html`<${Question} key=${question.id} folder=${folder} question=${question}/>`,
     ),
-    ...conflicts.map(
-      ({ path }) => html`<${Conflict} key=${path} folder=${folder} path=${path} members=${members}/>`,
+    ...copiesByFile(folder).map((copies) =>
+      copies.length === 1
+        ? html`<${Conflict} key=${copies[0]} folder=${folder} path=${copies[0]} members=${members}/>`
+        : html`<${ManyCopies} key=${copies[0]} folder=${folder} copies=${copies}/>`,
     ),
     ...[...shares, ...paths].map(
       (issue) => html`<${Problem} key=${`${issue.code}/${issue.title}`} folder=${folder} ...${issue}/>`,
@@ -277,6 +288,41 @@ function Conflict({ folder, path, members }) {
       html`<div class="sides">
       <${Side} label=${areNamed ? `${first}'s` : "The current file"} name=${shown.replace(CONFLICT_MARKER, "")} side=${sides[0]}/>
       <${Side} label=${areNamed ? `${second}'s` : "The conflict copy"} name=${shown} side=${sides[1]}/></div>`
+    }<//>`;
+}
+
+/** Several conflict copies of one file, as from two editors that save automatically. One answer resolves all. */
+function ManyCopies({ folder, copies }) {
+  const { group } = folder;
+  const { name, inner } = locate(folder, copies[0]);
+  const [chosen, setChosen] = useState(copies[0]);
+  const path = copies.includes(chosen) ? chosen : copies[0];
+  const sides = useQuery("ui.conflict_sides", { group, path }, [folder.sync_state, folder.unpublished]).data;
+  const title = shortPath(folder, path).replace(CONFLICT_MARKER, "");
+  const keep = (side, othersSide) => async () => {
+    await callAction("ui.resolve_conflict", { group, path, keep: side });
+    for (const other of copies.filter((copy) => copy !== path)) {
+      await callAction("ui.resolve_conflict", { group, path: other, keep: othersSide });
+    }
+    showToast(
+      side === "both"
+        ? "The conflict copies are now separate files."
+        : "The other versions are in the trash.",
+    );
+  };
+  const answers = [
+    ["Keep the current file", keep("original", "original")],
+    ["Keep the selected copy", keep("copy", "original")],
+    ["Keep all", keep("both", "both")],
+  ];
+  return html`<${Item} title=${title} answers=${answers} onShow=${() => showInFolder(group, name, inner)}>
+    It was changed on several devices, and has ${copies.length} conflict copies.
+    <div><select aria-label="Conflict copy" value=${path} onChange=${(event) => setChosen(event.target.value)}>
+      ${copies.map((copy) => html`<option key=${copy} value=${copy}>${copy.split("/").pop()}</option>`)}</select></div>
+    ${
+      sides &&
+      html`<div class="sides"><${Side} label="The current file" name=${title} side=${sides[0]}/>
+      <${Side} key=${path} label="The selected copy" name=${shortPath(folder, path)} side=${sides[1]}/></div>`
     }<//>`;
 }
 
