@@ -85,4 +85,6 @@ BUGS: Final = {
     "backup-is-an-edit": Bug("check_marker", lambda *_: False, "lost edit", 16),
     "unignoring-deletes": Bug("note_scan", lambda _, copy, *__: copy, "lost edit", 7),
     "stamps-are-reused": Bug("next_lineage", _ignore_the_timeline, "lost edit", 13),
+    "guard-ignores-old-files": Bug("is_mass_revert", lambda *_: False, "old content returned", 5),
+    "published-losses-stay": Bug("losses_between", lambda *_: (), "accident not undone", 5),
 }

@@ -48,13 +48,26 @@ TIMINGS: Final = Timings(
 class Device:
     """A device, which has the name of its user."""
 
-    def __init__(self, root: Path, name: str, mode: SyncMode = "two-way", *, excludes: bool = False) -> None:
+    def __init__(
+        self,
+        root: Path,
+        name: str,
+        mode: SyncMode = "two-way",
+        *,
+        excludes: bool = False,
+        has_guard: bool = False,
+        syncs_group: bool = False,
+    ) -> None:
+        """`has_guard` turns the loss guard on. With `syncs_group`, the share is an entry of a group folder."""
+        self.has_guard = has_guard
+        self.syncs_group = syncs_group
         self.name = name
         self.mode = mode
         self.excludes = excludes
         self.address = f"192.0.2.{USERS.index(name) + 1}"
         self.home = root / name / "home"
-        self.folder = root / name / NAME
+        self.folder = root / name / (SHARE if syncs_group else NAME)
+        self.synced_path = self.folder.parent if syncs_group else self.folder
         self.disk = Disk()
         self.history_bytes: int | None = None
         self.edited_at = 0.0  # When the user last changed the folder.
@@ -162,12 +175,18 @@ class Device:
     async def add_folder(self) -> None:
         options: dict[str, object] = {}
         if self.publishes:
-            options |= {"allow_mass_deletion": True, "busy_timeout_seconds": 15.0}
+            options |= {"allow_mass_deletion": not self.has_guard, "busy_timeout_seconds": 15.0}
         if self.mode == "mirror":
             options["command"] = "deploy"
         if self.excludes:
             options["exclude"] = (f"*{EXCLUDED_SUFFIX}", f"**/{EXCLUDED_PATH}")
-        await self.call("sync.add", shared=SHARE, path=str(self.folder), mode=self.mode, **options)
+        await self.call(
+            "sync.add",
+            shared=GROUP if self.syncs_group else SHARE,
+            path=str(self.synced_path),
+            mode=self.mode,
+            **options,
+        )
 
     async def status(self) -> SyncFolder | None:
         """Return what `sync list` shows, or None if the daemon is not running."""

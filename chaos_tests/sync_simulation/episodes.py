@@ -1,4 +1,4 @@
-"""Stories that follow the random events of a run: a backup, an ignore rule, and a folder that only sends.
+"""Stories that follow the random events of a run: backups, an ignore rule, and a folder that only sends.
 
 The oracle is not told about the accidents in them. If one spreads, it therefore reports a lost edit or old content.
 """
@@ -9,13 +9,18 @@ import asyncio
 import random
 import shutil
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 
+from peer.paths import parent_of
 from peer.storage.ignores import IGNORE_FILE
+from peer.sync.planning.losses import MASS_DELETION_FILES_MIN
 from state_machine import limits
+from trimaran.errors import TrimaranError
 
-from .device import Device
+from .device import SHARE, Device
+from .files import Tree, describe, is_within
 from .loop import LOOP, patch
 from .observer import PATIENCE_SECONDS, Observer
 from .trace import Trace
@@ -23,6 +28,7 @@ from .users import Users
 
 _SHARED_FILE: Final = "raw-shared"
 _PRIVATE_FILE: Final = "raw-private"
+_WORK: Final = "work"
 
 
 @dataclass
@@ -33,13 +39,19 @@ class Episodes:
     _observer: Observer
     _trace: Trace
     _disturb: Callable[[Device], None]  # Makes a device crash or run out of space soon, or does nothing.
+    _recover: Callable[[Device], Awaitable[None]]  # Restarts a device if need be, and gives it space.
     _converge: Callable[[], Awaitable[None]]  # Ends the faults, and checks the outcome.
 
-    async def play_one(self) -> None:
-        """Play a random episode, unless the run has ended in a state that needs a user's decision."""
+    async def play_one(self, *, is_accident: bool) -> None:
+        """Play the accident or a random episode, unless the run has ended in a state that needs a user's decision."""
         if all(map(self._observer.has_head, self._writers)):
             episode = self._random.choice((self._restore_backup, self._remove_ignore_rule, self._send_only))
-            await episode(*self._random.sample(self._writers, 2))
+            device, colleague = self._random.sample(self._writers, 2)
+            if is_accident:
+                episode = self._copy_backup_over_newer_work
+                device = device if device.has_guard else self._writers[0]
+                colleague = self._random.choice([other for other in self._writers if other is not device])
+            await episode(device, colleague)
             await self._converge()
 
     async def _edit(self, device: Device) -> None:
@@ -67,6 +79,59 @@ class Episodes:
         await device.start()
         self._disturb(device)
         await self._edit(colleague)
+
+    async def _copy_backup_over_newer_work(self, device: Device, colleague: Device) -> None:
+        """Mirror old files over a directory, perhaps in two parts, and answer the guard's question with "restore"."""
+        patch(limits, AUTOMATIC_VERSIONS_RETAINED=limits.HISTORY_PER_FILE_MAX)
+        edited = [f"{_WORK}/{number}" for number in range(MASS_DELETION_FILES_MIN + 1)]
+        deleted, added = f"{_WORK}/old/file", f"{_WORK}/new"
+        await self._save_everywhere(colleague, [*edited, deleted])
+        backup = shutil.copytree(device.folder / _WORK, device.folder.with_name("backup") / _WORK).parent
+        self._users.delete(colleague, parent_of(deleted))
+        await self._save_everywhere(colleague, [*edited, added])
+        expected = self._work_of(colleague)
+
+        def copy_back(paths: list[str]) -> None:
+            for path in paths:
+                (device.folder / path).parent.mkdir(exist_ok=True)
+                shutil.copy2(backup / path, device.folder / path)
+
+        # The first part stays below every threshold, so it counts as an edit until the answer undoes it.
+        early = edited[: self._random.choice((0, 4))]
+        if early:
+            with self._users.changing(device, "copies a part of a backup", _WORK):
+                copy_back(early)
+                (device.folder / added).unlink()
+            await self._converge()
+        self._trace.event(device.name, "copies a backup over newer work")
+        late = [*edited[len(early) :], deleted]
+        copy_back(late)
+        (device.folder / added).unlink(missing_ok=True)
+        self._users.note_change(device, [*late, added, parent_of(deleted)])
+        self._disturb(device)
+        deadline = LOOP.now + PATIENCE_SECONDS
+        while self._work_of(device) != expected or self._work_of(colleague) != expected:
+            if LOOP.now > deadline:
+                self._trace.fail(
+                    "accident not undone", f"{device.name} has {describe(self._work_of(device))}"
+                )
+                return
+            await asyncio.sleep(3)
+            await self._recover(device)
+            status = await device.status()
+            for question in status.questions if status else ():
+                if "restore" in question.answers:
+                    self._trace.event(device.name, "answers restore", question.message)
+                    with suppress(TrimaranError):
+                        await device.call("sync.answer", shared=SHARE, answer="restore")
+
+    async def _save_everywhere(self, author: Device, paths: list[str]) -> None:
+        for path in paths:
+            self._users.save(author, path)
+        await self._converge()
+
+    def _work_of(self, device: Device) -> Tree:
+        return {path: entry for path, entry in self._observer.read(device).items() if is_within(path, _WORK)}
 
     async def _remove_ignore_rule(self, device: Device, colleague: Device) -> None:
         self._users.save(colleague, _SHARED_FILE)

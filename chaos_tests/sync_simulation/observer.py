@@ -157,7 +157,7 @@ class Observer:
     def _run_hook(
         self, file: Path, mark: str, _command: str, variables: Mapping[str, str], folder: Path
     ) -> SimpleNamespace:
-        device = next(device for device in self._devices if device.folder == folder)
+        device = next(device for device in self._devices if device.synced_path == folder)
         # After a rollback, two versions can have the same number.
         base = device.base()
         assert base is not None
@@ -343,7 +343,10 @@ class Observer:
         if not (base.version_id in self._withdrawn if device.publishes else has_no_successor):
             return False
         status = await device.status()
-        return status is not None and status.reason_code == "ahead"
+        return status is not None and "ahead" in (
+            status.reason_code,
+            *(share.code for share in status.skipped),
+        )
 
     async def _wait(self, find_obstacle: Callable[[], Awaitable[str]]) -> str:
         """Wait until there is no obstacle. Return the one that remains after `PATIENCE_SECONDS`, or ""."""

@@ -53,21 +53,19 @@ class Users:
         directories = [path for path in existing if tree[path] == DIRECTORY]
         match self._random.choices(list(_ACTIONS), list(_ACTIONS.values()))[0]:
             case "delete" if existing:
-                path = choose(existing)
-                with self._changing(device, "deletes", path):
-                    _delete(device, path)
+                self.delete(device, choose(existing))
             case "rename" if files:
                 self._rename(device, tree, choose(files), choose(names))
             case "move" if directories:
                 self._rename(device, tree, choose(directories), choose(names))
             case "chmod" if files:
                 path = choose(files)
-                with self._changing(device, "chmods", path):
+                with self.changing(device, "chmods", path):
                     (device.folder / path).chmod(0o644 if tree[path].executable else 0o755)
             case "mkdir":
                 path = choose(names)
                 if path not in tree and _can_create(device, tree, path):
-                    with self._changing(device, "makes directory", path):
+                    with self.changing(device, "makes directory", path):
                         (device.folder / path).mkdir(parents=True)
             case "save private":
                 paths = [f"d/{SECRET}", f"d/b{EXCLUDED_SUFFIX}"]
@@ -81,7 +79,7 @@ class Users:
             return
         is_large = is_large or self._random.random() < self._large_rate
         file = device.folder / path
-        with self._changing(device, "saves large" if is_large else "saves", path):
+        with self.changing(device, "saves large" if is_large else "saves", path):
             if file.is_dir() or self._random.random() < 0.5:
                 _delete(device, path)
             file.parent.mkdir(parents=True, exist_ok=True)
@@ -89,6 +87,10 @@ class Users:
             os.utime(file, ns=(time.time_ns(), time.time_ns()))
         if path in _SHARED_PATHS:
             self.last_saved = path
+
+    def delete(self, device: Device, path: str) -> None:
+        with self.changing(device, "deletes", path):
+            _delete(device, path)
 
     def _rename(self, device: Device, tree: Tree, source: str, target: str) -> None:
         # Moving the excluded path would be the user's own decision to publish it.
@@ -98,13 +100,14 @@ class Users:
         is_directory = tree[source] == DIRECTORY
         if device.publishes:
             self._oracle.renamed(device, source, target)
-        with self._changing(device, "moves directory" if is_directory else "renames", source, target):
+        with self.changing(device, "moves directory" if is_directory else "renames", source, target):
             _delete(device, target)
             (device.folder / target).parent.mkdir(parents=True, exist_ok=True)
             (device.folder / source).rename(device.folder / target)
 
     @contextmanager
-    def _changing(self, device: Device, action: str, *paths: str) -> Iterator[None]:
+    def changing(self, device: Device, action: str, *paths: str) -> Iterator[None]:
+        """Record the changes inside the block as a deliberate action of the device's user."""
         before = self._contents.on_disk(device.folder)
         self._oracle.check_disk(device, before)
         LOOP.now += 0.001  # No two saves have the same modification time.
@@ -114,8 +117,12 @@ class Users:
         effects = ", ".join(f"{path}: {before.get(path, '-')} > {after.get(path, '-')}" for path in changed)
         self._trace.event(device.name, action, " to ".join(paths), f"({effects})")
         self._oracle.edited(device, before, after)
-        device.edited_at = LOOP.now
         device.edited_files.update(after[path] for path in changed if after.get(path, DIRECTORY) != DIRECTORY)
+        self.note_change(device, changed)
+
+    def note_change(self, device: Device, changed: list[str]) -> None:
+        """Tell the device's file watcher and the check of its status about changed paths, but not the oracle."""
+        device.edited_at = LOOP.now
         device.edited_paths.update(changed)
         device.disk.touched.update(f"{device.folder}/{path}" for path in changed)
         device.disk.changed.set()

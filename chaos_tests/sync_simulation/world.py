@@ -45,8 +45,16 @@ class World:
         self._trace = trace
         others = self._random.choices(_OTHER_MODES, k=self._random.choice((1, 1, 1, 2)))
         modes: list[SyncMode] = ["two-way", "two-way", *others]
+        options = random.Random(f"options {team}")
         self._devices = [
-            Device(root, name, mode, excludes=name != USERS[0] and self._random.random() < 0.2)
+            Device(
+                root,
+                name,
+                mode,
+                excludes=name != USERS[0] and self._random.random() < 0.2,
+                has_guard=name == USERS[0] or options.random() < 0.5,
+                syncs_group=mode != "two-way" and options.random() < 0.5,
+            )
             for name, mode in zip(USERS, modes, strict=False)
         ]
         self._writers = [device for device in self._devices if device.publishes]
@@ -111,8 +119,9 @@ class World:
                 self._observer,
                 self._trace,
                 self._disturb,
+                self._recover,
                 self._converge,
-            ).play_one()
+            ).play_one(is_accident=seed % 5 == 0)
 
     async def set_up(self, homes: Path) -> None:
         """Start the devices with copies of the logged-in `homes`, and wait until they are idle."""
@@ -127,7 +136,8 @@ class World:
                 device.history_bytes = 1  # No snapshot fits, so overwritten content is gone.
             self._trace.note(
                 device.name,
-                f"is {device.mode}, excludes={device.excludes}, history_bytes={device.history_bytes}",
+                f"is {device.mode}, excludes={device.excludes}, history_bytes={device.history_bytes},",
+                f"has_guard={device.has_guard}, syncs_group={device.syncs_group}",
             )
             await device.start()
             if device is first:
