@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-MEMBERSHIP = ("kick", "leave", "group deleted")
+MEMBERSHIP = ("kick", "leave", "group deleted", "kick with trackers")
 SIGN_IN = (
     "disable",
     "password change",
@@ -18,6 +18,9 @@ SIGN_IN = (
     "account recovery",
 )
 ROTATION = ("CA rotation", "CA stolen")
+UNLISTING = ("file removed", "version withdrawn")
+# These revoke every invite.
+NEW_CA = (*ROTATION, "kick with trackers")
 ACTIONS = (
     *MEMBERSHIP,
     *SIGN_IN,
@@ -27,6 +30,7 @@ ACTIONS = (
     *ROTATION,
     "revoke",
     "made reader",
+    "version withdrawn",
 )
 # These revoke whatever an admin has created.
 REVOKES_ADMIN_GRANTS = (
@@ -51,23 +55,23 @@ class Row(NamedTuple):
 TABLE = {
     "login": Row(ends=(*SIGN_IN, "revoke")),
     "announcing": Row(ends=(*SIGN_IN, "revoke")),
-    "token": Row(ends=(*MEMBERSHIP, *SIGN_IN, "revoke"), pauses=("file removed", "signed out")),
+    "token": Row(ends=(*MEMBERSHIP, *SIGN_IN, "revoke"), pauses=(*UNLISTING, "signed out")),
     "group invite": Row(ends=(*REVOKES_ADMIN_GRANTS, "CA rotation")),
     "access key": Row(ends=REVOKES_ADMIN_GRANTS),
     "key's login": Row(ends=REVOKES_ADMIN_GRANTS),
-    "key's token": Row(ends=REVOKES_ADMIN_GRANTS, pauses=("file removed", "signed out")),
+    "key's token": Row(ends=REVOKES_ADMIN_GRANTS, pauses=(*UNLISTING, "signed out")),
     "writing": Row(ends=(*SIGN_IN, "revoke"), pauses=(*MEMBERSHIP, "made reader")),
     "reorganizing": Row(ends=(*SIGN_IN, "revoke"), pauses=(*MEMBERSHIP, "made reader")),
-    "device invite": Row(ends=(*SIGN_IN, *ROTATION, "revoke")),
+    "device invite": Row(ends=(*SIGN_IN, *NEW_CA, "revoke")),
     "login key": Row(ends=SIGN_IN[1:], pauses=("disable",)),
-    "tracker invite": Row(ends=(*ROTATION, "revoke")),
-    "account invite": Row(ends=(*ROTATION, "revoke")),
+    "tracker invite": Row(ends=(*NEW_CA, "revoke")),
+    "account invite": Row(ends=(*NEW_CA, "revoke")),
     "public link": Row(
         ends=(
             *MEMBERSHIP,
             *SIGN_IN,
             "links off",
-            "file removed",
+            *UNLISTING,
             "rename",
             "revoke",
             "made reader",
@@ -76,8 +80,11 @@ TABLE = {
     ),
     "relay connection": Row(ends=(*MEMBERSHIP, *SIGN_IN, "revoke")),
     "web UI token": Row(ends=(*SIGN_IN, "off", "signed out")),
-    "operator": Row(ends=("revoke",)),
-    "serving": Row(ends=("group deleted", "file removed"), pauses=("kick", "leave", *SIGN_IN, "signed out")),
+    "operator": Row(ends=("revoke", "kick with trackers")),
+    "serving": Row(
+        ends=("group deleted", *UNLISTING),
+        pauses=("kick", "kick with trackers", "leave", *SIGN_IN, "signed out"),
+    ),
 }
 
 

@@ -23,6 +23,7 @@ from cluster.client.client import TrackerClient
 from cluster.client.errors import ApiProblem
 from cluster.node.config import load_config
 from cluster.node.node import open_node
+from peer.embedded_tracker.node import record_data_folder
 from peer.home.saved_login import load_login
 from peer.settings import PeerSettings, PublicLinkAddress
 from state_machine import commands as c
@@ -127,8 +128,22 @@ class World:
         await self.owner.send(c.AcceptRequest(GROUP, "ben"))
         await self.owner.send(c.SetRole(GROUP, "ben", "admin"))
 
-    async def _publish(self) -> None:
-        await self.owner.publish_file(msgspec.convert(self.file, PublishVersion, from_attributes=True))
+    async def _publish(self, **changes: Any) -> None:
+        """Publish the original file's manifest, with these changes to the command."""
+        command = msgspec.convert(self.file, PublishVersion, from_attributes=True)
+        if changes:
+            command = msgspec.structs.replace(command, lineage=None, withdrawn_revision=None, **changes)
+        await self.owner.publish_file(command)
+
+    async def _remove_ben_and_his_control(self) -> None:
+        """Act from another device of Ana's, which is an operator because it has created the tracker."""
+        (self.folder / "operator").mkdir()
+        device = ServingPeer("ana", self.folder / "operator", self.url, self.ca)
+        record_data_folder(device.home, Path(self.trackers.nodes["n1"].folder))
+        self.stack.push_async_callback(device.stop)
+        await device.start()
+        await device.call(lambda client: client.members.remove(GROUP, "ben"))
+        await device.call(lambda client: client.members.remove_trackers(GROUP, "ben"))
 
     def client_of(self, peer: ServingPeer) -> TrackerClient:
         """Return a tracker client that borrows a peer's login, without the peer's knowledge."""
@@ -139,6 +154,11 @@ class World:
         match act:
             case "kick":
                 await self.owner.send(c.RemoveMember(GROUP, "ben"))
+            case "kick with trackers":
+                await self._remove_ben_and_his_control()
+            case "version withdrawn":
+                await self._publish(manifest_id="0" * 64, parent_id=self.file.version_id)
+                await self.owner.send(c.RemoveVersion(GROUP, FILE, self.file.version))
             case "leave":
                 await bens_phone.leave_group(GROUP)
             case "group deleted":
@@ -181,7 +201,7 @@ class World:
     async def undo(self, act: str) -> None:
         """Undo an action at the tracker as far as possible. The caller signs the peers in again."""
         match act:
-            case "kick" | "leave":
+            case "kick" | "kick with trackers" | "leave":
                 await self._admit_ben()
             case "group deleted":
                 await self._create_group()
@@ -197,5 +217,7 @@ class World:
                 await self.owner.send(c.UpdateGroupSettings(GROUP, public_links=True))
             case "file removed":
                 await self._publish()
+            case "version withdrawn":
+                await self._publish(parent_id=(await self.owner.show_file(GROUP, FILE)).file.version_id)
             case "rename":
                 await self.owner.rename_file(GROUP, "keel.bin", FILE)
