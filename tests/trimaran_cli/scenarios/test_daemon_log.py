@@ -162,7 +162,8 @@ def test_the_routine_lines_of_many_small_shares_are_limited(team: Team, count: i
         for file in source.iterdir():
             client.share(file, "many")
     ben.answer("sync", "add", "many", str(ben.home.with_name("many")))
-    until(lambda: len(list(ben.home.with_name("many").glob("*.txt"))) == count, "all shares")
+    for file in source.iterdir():
+        until((ben.home.with_name("many") / file.name).exists, f"the share {file.name}")
     lines_max = ROUTINE_LINES_AT_ONCE + (time.monotonic() - started_at) * ROUTINE_LINES_PER_SECOND + 50
     for person in team:
         print(f"{count} shares: {len(log_of(person))} bytes of log in {person.home}")
