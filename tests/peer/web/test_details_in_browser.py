@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from peer.paths import conflict_copy_path
 from peer.storage.trash import TRASH
 from state_machine import limits
 from state_machine.state.rows import file_key
@@ -364,3 +365,38 @@ async def test_a_file_is_undeleted_and_another_gets_yesterdays_version(
     await page.get_by_role("button", name="Restore", exact=True).click()
     await arrives(bens / "brief.md", "the agreed text")
     assert "brief" not in (await ana.log("boats/work"))[-1].message, "the trackers must learn no path"
+
+
+@pytest.mark.slow
+async def test_the_conflict_copies_of_one_file_are_one_question(
+    devices: Devices, browser: Browser, tmp_path: Path
+) -> None:
+    ana = await devices.add("ana")
+    names = ("current.txt", "selected.txt", "all.txt")
+    copies = {
+        conflict_copy_path(name, "ben-2027-01-03/120000", number): f"copy {number}"
+        for name in names
+        for number in (1, 2, 3)
+    }
+    plans = write(tmp_path / "plans", dict.fromkeys(names, "current") | copies)
+    await ana.sync.add("boats/plans", plans)
+    await ana.until_sync(lambda folder: len(folder.conflicts) == len(copies))
+    page = await browser.open(await ana.ui())
+    await page.get_by_role("link", name="Synced folders").click()
+
+    for name, label in zip(
+        names, ("Keep the current file", "Keep the selected copy", "Keep all"), strict=True
+    ):
+        question = page.get_by_role("group", name=name)
+        await question.get_by_text("has 3 conflict copies").wait_for()
+        await question.get_by_label("Conflict copy").select_option(
+            label=conflict_copy_path(name, "ben-2027-01-03/120000", 2)
+        )
+        await assert_accessible(page)
+        await question.get_by_role("button", name=label).click()
+        await question.wait_for(state="detached")
+
+    await ana.until_sync(lambda folder: folder.sync_state == "up-to-date" and not folder.conflicts)
+    kept = {file.name: file.read_text() for file in plans.glob("*.txt")}
+    assert (kept.pop("current.txt"), kept.pop("selected.txt")) == ("current", "copy 2")
+    assert sorted(kept.values()) == ["copy 1", "copy 2", "copy 3", "current"]
