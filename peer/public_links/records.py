@@ -62,7 +62,8 @@ class PublicLink(Struct, kw_only=True):
     @property
     def content_key(self) -> str:
         """The key of the link's copy in `LinkedContent`."""
-        content = self.file_hash.hex() if self.path else self.manifest_id
+        # A file can have the bytes of a manifest, and so the same hash.
+        content = f"file {self.file_hash.hex()}" if self.path else f"share {self.manifest_id}"
         return hashlib.sha256(f"{self.group} {self.share_id} {content}".encode()).hexdigest()
 
 

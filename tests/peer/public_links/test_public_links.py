@@ -439,6 +439,21 @@ async def test_a_link_to_one_file_reveals_nothing_else_of_its_folder(
             assert response.status == 404, path
 
 
+async def test_a_file_with_the_bytes_of_a_linked_manifest_is_only_that_file(
+    ana: Device, http: aiohttp.ClientSession, tmp_path: Path
+) -> None:
+    await ana.share(write(tmp_path / "Merger", Salaries="9"))
+    await ana.links.create("boats/Merger")
+    manifest_id = (await ana.files.info("boats/Merger")).manifest_id
+    root = next((ana.home / "linked").rglob(f"{manifest_id}*")).read_bytes()
+    await ana.share(write(tmp_path / "Press", {"flyer.pdf": root}))
+    link = await ana.links.create("boats/Press/flyer.pdf")
+    async with http.get(link.url) as response:
+        assert await response.read() == root
+    async with http.get(f"{link.url}/Salaries") as response:
+        assert response.status == 404
+
+
 @pytest.mark.parametrize("end", ["deleted", "withdrawn", "unshared"])
 async def test_a_link_to_one_file_lasts_as_long_as_its_content(
     ana: Device, http: aiohttp.ClientSession, tmp_path: Path, end: str
