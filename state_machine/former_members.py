@@ -25,6 +25,20 @@ def departures(state: State, group: str) -> dict[str, LogEntry]:
     return found
 
 
+def must_remove_again(state: State, group: str, user: str, revision: int, at_ms: int) -> bool:
+    """Whether a rollback has undone a user's removal, which was made at this revision and Unix time."""
+    member = state.members.get(group, user)
+    # After `tracker restore` or `cluster confirm-access`, an operator has decided who has access.
+    if not state.timelines.unconfirmed_rollback_ms or member is None or member.is_key:
+        return False
+    # Either test alone shows that the user was admitted again. The second one holds even if the clock went back.
+    departure = departures(state, group).get(user)
+    if member.since_ms > at_ms or (departure and departure.revision >= revision):
+        return False
+    # If the members who stayed have all joined in the lost changes, the group would be deleted.
+    return len(state.human_members(group)) > 1
+
+
 def controllers(state: State, group: str, cluster_nodes: Collection[str]) -> list[ControllerView]:
     """Return the group's members and former members who have a tracker's data or an operator's certificate.
 

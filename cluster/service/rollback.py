@@ -22,7 +22,7 @@ from cluster.api.types import RemovalProof
 from cluster.service.authority import Authority
 from cluster.service.problems import ProblemError
 from state_machine.commands import AnyCommand, RecoverFromRollback, RepeatRemoval
-from state_machine.former_members import departures
+from state_machine.former_members import departures, must_remove_again
 from state_machine.limits import REMOVAL_PROOFS_MAX, TOKEN_LIFETIME_SECONDS_MAX
 from state_machine.machine import StateMachine
 from state_machine.queries import group_id
@@ -87,8 +87,7 @@ class RollbackDetector:
     async def repeat_removals(self, group: str, proofs: Iterable[RemovalProof]) -> None:
         """Repeat those of the removals that this node has signed and a rollback has undone. Raises `ProblemError`."""
         for proof in proofs:
-            state = self.machine.state
-            if not (state.timelines.unconfirmed_rollback_ms and state.members.get(group, proof.user)):
+            if not must_remove_again(self.machine.state, group, proof.user, proof.revision, proof.at_ms):
                 continue
             if hmac.compare_digest(proof.signature.encode(), self._removal_signature(group, proof).encode()):
                 log.warning("a device has proved that %r had been removed from %r", proof.user, group)
