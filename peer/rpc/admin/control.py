@@ -48,7 +48,7 @@ def _report(view: t.ControllerView, group: str, home: Path) -> r.Controller:
     if view.node_ids:
         means.append(f"the tracker{'s' if len(view.node_ids) > 1 else ''} {', '.join(view.node_ids)}")
     if view.is_operator:
-        means.append("an operator's certificate")
+        means.append(f"the certificate of the operator named {user}")
     description = f"{user} has {' and '.join(means)}, and so can log in as anybody and read all files."
     command = command_line("member remove", group, user, remove_trackers=True)
     can_remove = _is_operator(home) and not view.has_all_trackers
