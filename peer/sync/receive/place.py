@@ -9,6 +9,7 @@ import asyncio
 import time
 from dataclasses import dataclass, field
 from itertools import islice
+from pathlib import Path
 from typing import Final
 
 from cluster.api.tasks import KeyedLocks, finish_even_if_cancelled
@@ -27,7 +28,7 @@ from peer.storage.update import Outcome, Updater
 from peer.sync import errors
 from peer.sync.change_log import log_update, routine_log
 from peer.sync.private_paths import ignores_of
-from peer.sync.receive.guards import blocked_private_paths, fits_issue_limit
+from peer.sync.receive.guards import blocked_private_paths, copies_of_shared_databases, fits_issue_limit
 from peer.sync.receive.job import OutdatedPlanError, UpdateJob, Work, unchanged_files, unplaced_content
 from peer.sync.scan.scanner import Scanner
 from peer.sync.state import folder_settings, transitions
@@ -207,6 +208,9 @@ class Placer:
             advance_marker(live)
         if job.is_two_way:
             live.apply(transitions.add_leftovers, outcome.remaining_folders.values())
+            if made := copies_of_shared_databases(work.rows, outcome.conflict_copies):
+                earlier = (path for path in live.copy.database_copies if Path(live.copy.path, path).exists())
+                live.apply(transitions.set_database_copies, [*earlier, *made])
         # The files have changed even if their rows cannot be saved. The journal then has the rows.
         live.apply(transitions.advance_base, job.version, None, issues)
         live.commit(outcome.rows, transitions.advance_base, job.version, job.outstanding_paths(work), issues)

@@ -26,6 +26,7 @@ from peer.paths import (
     is_utf8,
     outermost_paths,
     parent_of,
+    path_in_share,
     with_ancestors,
 )
 from peer.storage import sqlite_files
@@ -175,9 +176,8 @@ class Comparison:
         known = PathsWhere(
             lambda path: _is_shared(rows.get(path)) and rows[path].status is FileStatus.UNCHANGED
         )
-        # A partial scan of a conflict copy has not read the row of its original.
         shared = PathsWhere(
-            lambda path: any(_is_shared(row) for _, row in self.store.index.rows_at(copy, [path]))
+            lambda path: _is_shared(rows.get(path)) or path_in_share(path) in copy.database_copies
         )
         unchanged = PathsWhere(lambda path: rows.get(path) is _UNCHANGED_ROW)
         try:

@@ -189,6 +189,10 @@ def add_leftovers(copy: WorkingCopy, paths: Iterable[str]) -> WorkingCopy:
     return replace(copy, leftovers=copy.leftovers.union(paths))
 
 
+def set_database_copies(copy: WorkingCopy, paths: Iterable[str]) -> WorkingCopy:
+    return replace(copy, database_copies=frozenset(paths))
+
+
 # --- Commands ---
 
 

@@ -45,8 +45,8 @@ async def test_the_conflict_copy_of_a_shared_password_database_is_published(
         assert Path(report.conflicts[0].path).read_text() == "Ben's password" and not report.questions
 
 
-@pytest.mark.parametrize("original", ["own.kdbx", ".netrc"])
-async def test_the_conflict_copy_of_another_secret_is_listed_and_stays_private(
+@pytest.mark.parametrize("original", ["own.kdbx", "team.kdbx", ".netrc"])
+async def test_a_secret_that_is_only_named_like_a_conflict_copy_is_listed_and_stays_private(
     devices: Devices, tmp_path: Path, original: str
 ) -> None:
     ana, ben = await share_file(devices, tmp_path, "team.kdbx")
