@@ -50,6 +50,18 @@ class LinkedContent:
     def keys(self) -> set[str]:
         return {directory.name for directory in self._folder.glob(HASH_GLOB)}
 
+    def is_intact(self, key: str, on_read: OnRead) -> bool:
+        """Read a copy, and return whether it is complete and undamaged."""
+        if not (self._folder / key).exists() or (manifest := self.manifest(key)) is None:
+            return False
+        for file in manifest.files:
+            for start in range(0, file.size_bytes, BLOCK_BYTES):
+                block = self.read_range(key, file, start, min(file.size_bytes, start + BLOCK_BYTES))
+                if block is None:
+                    return False
+                on_read(len(block))
+        return True
+
     def keep(self, key: str, group: GroupKey, manifest: Manifest, on_read: OnRead) -> bool:
         """Copy a manifest's files from the store. Return False if they lack space, or the store lacks some of them.
 
@@ -71,6 +83,7 @@ class LinkedContent:
                 return False
             sync_new_files(partial, (entry.name for entry in partial.iterdir()))
             sync_folder(partial)
+            remove_tree(self._folder / key)  # A damaged copy may be in the way.
             partial.rename(self._folder / key)
             sync_folder(self._folder)
             return True
