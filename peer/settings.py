@@ -52,6 +52,7 @@ class Timings(FrozenStruct):
     conflict_seconds: float = 6.0  # An edit then stops waiting for the group's file that it conflicts with.
     superseded_seconds: float = 5.0  # A mirror's download or a stalled `get` then yields to a newer version.
     give_up_seconds: float = 60.0  # A `get` or a read fails after this long without progress and peers.
+    link_wait_seconds: float = 15.0  # How long `link create` waits for a recent change to be published.
     restore_wait_seconds: float = 5.0  # How long `restore` waits for a device to offer the content.
     hook_retry_seconds: float = 5.0  # Before the first retry of a failed `--exec` command.
     status_report_seconds: float = 10.0  # The longest delay of a status report to the trackers.

@@ -33,9 +33,9 @@ class PublicLinkInfo(FrozenStruct):
     is_outdated: bool = False  # The current version has other content.
     # This device has its own copy of the content. Without one, the link ends early if its version leaves the history.
     is_kept: bool = False
-    ended_at: str | None = (
-        None  # Set if the link has ended before its date. `reason` says why, and `url` is empty.
-    )
+    # Set if the link has ended before its date. `reason` says why, and `url` is empty.
+    ended_at: str | None = None
+    warnings: list[str] = []  # Only for a link that has just been created.
 
     @property
     def shared(self) -> str:

@@ -186,6 +186,7 @@ export function createPublicLink(file, entry) {
   const renderResult = (created) => html`<${CopyField} text=${created.url} label="Link"/>
     <p>Anyone with this link can download <bdi>${name}</bdi> until ${formatTime(created.expires_at)}. You can revoke it under People.</p>
     <p>It serves version ${created.version}, even after a later change.</p>
+    <${Warning} text=${created.warnings.join(" ")}/>
     <${Warning} text=${!created.is_kept && "This device could not keep a copy, so the link stops working if that version is overwritten."}/>
     <${Warning} text=${!created.encrypted && "The connection is not encrypted: others on the network can read the link and the file."}/>`;
   return showDialog((close) => {

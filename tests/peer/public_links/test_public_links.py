@@ -462,7 +462,6 @@ async def test_a_link_to_one_file_lasts_as_long_as_its_content(
     await ana.share(site)
     link = await ana.links.create("boats/site/offer")
     await ana.share(write(site, notes="22"), replace=True)
-    await ana.rm("boats/site@1")  # To a device, this looks like pruning.
     await ana.share(write(site, offer="confidential"), replace=True)
     async with http.get(link.url) as response:
         assert await response.text() == "first"
@@ -470,7 +469,7 @@ async def test_a_link_to_one_file_lasts_as_long_as_its_content(
         (site / "offer").unlink()
         await ana.share(site, replace=True)
     elif end == "withdrawn":
-        await ana.rm("boats/site@2")
+        await ana.rm("boats/site@1")  # It makes no difference that version 2 has the same file.
     else:
         await ana.unshare("boats/site", force=True)
     await eventually(lambda: status(http, link.url), lambda found: found == 404)
@@ -512,6 +511,23 @@ async def test_a_link_to_one_file_survives_pruning_but_no_withdrawal_while_its_d
     await ana.start(public_links=PublicLinkAddress())
     await until(lambda: (tmp_path / "anas/notes").read_text() == "22")
     await eventually(lambda: status(http, link.url), lambda found: found == (404 if is_withdrawn else 200))
+
+
+async def test_a_link_includes_the_latest_save_or_says_that_it_does_not(
+    ana: Device, http: aiohttp.ClientSession, tmp_path: Path
+) -> None:
+    await ana.sync.add("boats/site", site := write(tmp_path / "site", offer="first"))
+    await ana.until_sync(lambda folder: folder.sync_state == "up-to-date")
+    write(site, offer="corrected")
+    link = await ana.links.create("boats/site/offer")
+    async with http.get(link.url) as response:
+        assert (await response.text(), link.warnings) == ("corrected", [])
+
+    await ana.sync.pause("boats/site")
+    write(site, notes="new")
+    assert not (await ana.links.create("boats/site/offer")).warnings
+    (warning,) = (await ana.links.create("boats/site")).warnings
+    assert "not published yet" in warning
 
 
 async def save_until_pruned(editor: Device, file: Path, version: int) -> None:
@@ -557,7 +573,8 @@ async def test_a_link_keeps_its_content_whoever_prunes_it_until_any_later_withdr
 
     await ana.rm(f"boats/site@{(await ana.log('boats/site'))[-2].version}")
     await until_gone(http, link)
-    assert "withdrawn" in (await ana.links.list())[0].reason
+    (ended,) = await eventually(ana.links.list, lambda links: links[0].ended_at)
+    assert "withdrawn" in ended.reason
 
 
 async def test_without_space_for_a_copy_a_link_says_so_and_ends_with_its_version(
@@ -574,4 +591,14 @@ async def test_without_space_for_a_copy_a_link_says_so_and_ends_with_its_version
     assert not link.is_kept and await status(http, link.url) == 200
     await save_until_pruned(ana, site / "quote", link.version)
     await until_gone(http, link)
-    assert "no space" in (await ana.links.list())[0].reason
+    (ended,) = await eventually(ana.links.list, lambda links: links[0].ended_at)
+    assert "could not keep a copy" in ended.reason
+
+
+async def test_a_new_link_replaces_a_damaged_copy(ana: Device, tmp_path: Path) -> None:
+    await ana.share(write(tmp_path / "site", quote="final"))
+    await ana.links.create("boats/site/quote")
+    (copy,) = (file for file in ana.home.glob("linked/*/*") if file.is_file())
+    copy.write_text("wrong")
+    assert (await ana.links.create("boats/site/quote")).is_kept
+    assert copy.read_text() == "final"
