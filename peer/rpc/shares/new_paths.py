@@ -28,23 +28,30 @@ def check_new_path(
     `source` is the existing entry that moves there, with everything below it. The patterns `allowed` exempt unsafe
     paths and links. Hold the working copy's lock, so that concurrent requests cannot each add a part of a repository.
     """
-    copy, folder, patterns = live.copy, live.synced_folder, Patterns(allowed)
+    copy, patterns = live.copy, Patterns(allowed)
     reject_homes(store.home.folder, copy.folder / target)
-    sources = dict(_moved_entries(source, target)) if source else {}
-    paths = [path_in_share(path) for path in sources or [target]]
+    paths = [path_in_share(path) for path in (dict(_moved_entries(source, target)) if source else [target])]
     unsafe = first_unsafe_new_path(Path(copy.path), paths, lambda path: patterns.match(path, is_folder=True))
     if unsafe:
         raise DeniedError(
             f"Other programs act on {unsafe!r} automatically. Nothing was changed.", code="unsafe-path"
         )
+    check_neighbours(store, live, target, source, allowed=allowed)
+
+
+def check_neighbours(
+    store: Store, live: LiveCopy, target: str, source: Path | None, *, allowed: tuple[str, ...]
+) -> None:
+    """Make those checks of `check_new_path` that protect a database or a private file from the new entry. Blocks."""
+    copy, folder, patterns = live.copy, live.synced_folder, Patterns(allowed)
     if sqlite_files.is_side_file(str(copy.folder / target)):
         raise DeniedError(
             f"SQLite would take {target!r} for a part of a database. Nothing was changed.", code="side-file"
         )
-    if folder is None or not folder.publishes:
+    if source is None or folder is None or not folder.publishes:
         return
     private_paths = private_paths_of(store, copy, folder)
-    for path, entry in sources.items():
+    for path, entry in _moved_entries(source, target):
         is_unchecked_link = entry.is_symlink() and not patterns.match(path_in_share(path))
         if is_unchecked_link and private_paths.may_capture(path, str(entry.readlink())):
             raise DeniedError(

@@ -16,6 +16,7 @@ from peer.paths import base_name, parent_of
 from peer.rpc.host import Host, handles
 from peer.rpc.shares.conflicts import change_files, keeping_private
 from peer.rpc.shares.files import show_file
+from peer.rpc.shares.new_paths import check_neighbours
 from peer.storage.ignores import is_rule_file
 from peer.storage.index import TrashRow
 from peer.storage.trash import ID_CHARS, Trash, location, may_hold_links
@@ -269,6 +270,9 @@ async def _restore_entry(host: Host, row: TrashRow, folder: Path, path: str) -> 
                 code="unsafe-path",
                 hint="Restore it alone into an empty folder, with --output.",
             )
+        if live and live.synced_folder:
+            allowed = live.synced_folder.allow_unsafe
+            check_neighbours(engine.store, live, path, location(row), allowed=allowed)
         with keeping_private(live, path) if live and is_rule_file(path) else nullcontext():
             trash.restore(row, folder, path)
 

@@ -91,6 +91,19 @@ async def test_a_conflict_at_an_accepted_unsafe_path_can_be_resolved(
     assert (tmp_path / "anas/.vscode/settings.json").read_text() == "{}"
 
 
+async def test_the_trash_does_not_bring_back_a_link_that_has_become_unsafe(
+    devices: Devices, tmp_path: Path
+) -> None:
+    write(tmp_path / "eves", {"public/page": "page"}).joinpath("drafts").symlink_to("public")
+    ana, eve = await receive(devices, tmp_path, {})
+    await until((link := tmp_path / "anas/drafts").is_symlink)
+    (tmp_path / "eves/drafts").unlink()
+    await eve.share(tmp_path / "eves", "boats", name="work", replace=True)
+    await until(lambda: not link.is_symlink())
+    await ana.sync.add("boats/work", tmp_path / "anas", exclude=["/drafts/*.txt"])
+    await fails("unsafe-link", ana.trash.restore(link))
+
+
 async def test_the_trash_does_not_complete_a_repository(devices: Devices, tmp_path: Path) -> None:
     ana, eve = await receive(
         devices,
