@@ -87,9 +87,11 @@ class RollbackDetector:
     async def repeat_removals(self, group: str, proofs: Iterable[RemovalProof]) -> None:
         """Repeat those of the removals that this node has signed and a rollback has undone. Raises `ProblemError`."""
         for proof in proofs:
-            if not must_remove_again(self.machine.state, group, proof.user, proof.revision, proof.at_ms):
+            if not hmac.compare_digest(
+                proof.signature.encode(), self._removal_signature(group, proof).encode()
+            ):
                 continue
-            if hmac.compare_digest(proof.signature.encode(), self._removal_signature(group, proof).encode()):
+            if must_remove_again(self.machine.state, group, proof.user, proof.revision, proof.at_ms):
                 log.warning("a device has proved that %r had been removed from %r", proof.user, group)
                 await self.write(
                     RepeatRemoval(

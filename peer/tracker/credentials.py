@@ -212,6 +212,7 @@ class Credentials:
 
     def forget_group(self, group: str) -> None:
         self._rights.remove_token(group)
+        self._rights.set_removals(group, [])
         self._generations.pop(group, None)
 
     async def certify(self) -> None:
