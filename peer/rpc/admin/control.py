@@ -100,6 +100,12 @@ async def remove_trackers(host: Host, group: str, user: str) -> r.TrackerRemoval
         await evict_trackers(host, found[0].node_ids)
     except TrimaranError as error:
         error.message = f"{user} still controls the cluster, because the CA was not rotated. {error.message}"
+        if not found[
+            0
+        ].node_ids:  # A revoked operator is not listed any more, so this call cannot be repeated.
+            error.hint = (
+                f"When the trackers work again, run: {command_line('cluster rotate-ca', stolen=True)}"
+            )
         raise
     advice = f"If you do not trust {user}, check what they have changed: {command_line('cluster log')}"
     return r.TrackerRemoval(
