@@ -99,9 +99,7 @@ def _accident_message(counts: Counter[str], published_count: int, folder: Folder
         if counts[code]
     ]
     if not sentences:
-        return (
-            f"{format_count(published_count, 'item')} that the group has lost could not be brought back yet."
-        )
+        return f"{format_count(published_count, 'item')} that the group has lost must still be brought back."
     if not folder.receives and counts["mass-deletion"]:
         # A send-only folder has no marker that would tell a mount point from an emptied directory.
         missing = format_count(counts["mass-deletion"], "item")
