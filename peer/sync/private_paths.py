@@ -33,9 +33,10 @@ from peer.paths import (
 )
 from peer.patterns import DEFAULT_IGNORES, SECRETS, Patterns
 from peer.storage.ignores import Ignores
+from peer.storage.index import ContentScope, Row
 from peer.storage.plan import PathStep, Plan, Selector
 from peer.storage.scanner import ScanOptions
-from peer.storage.secret_files import has_key_suffix, secret_folder_markers, secret_reason
+from peer.storage.secret_files import ENCRYPTED_SUFFIX, has_key_suffix, secret_folder_markers, secret_reason
 from peer.storage.store import Store
 from peer.storage.unsafe_paths import first_unsafe_path
 from peer.sync import errors
@@ -343,6 +344,22 @@ def ignores_of(copy: WorkingCopy, folder: FolderConfig | None) -> Ignores:
 def private_paths_of(store: Store, copy: WorkingCopy, folder: FolderConfig) -> PrivatePaths:
     """Return the checks for the entries that a synced working copy does not publish. Blocks."""
     return PrivatePaths(copy, folder, saved_scan_options(store, copy, folder))
+
+
+def is_shared(row: Row | None) -> bool:
+    """Whether a row is that of a file that has been synced with the group."""
+    return row is not None and row.is_file and row.scope is ContentScope.GROUP
+
+
+def database_identities(copy: WorkingCopy, paths: Iterable[str]) -> list[tuple[int, int]]:
+    """Return the inode and mtime of each password database among these paths. A rename changes neither. Blocks."""
+    identities = []
+    for path in paths:
+        if path.endswith(ENCRYPTED_SUFFIX):
+            with suppress(OSError):
+                status = (copy.folder / path).lstat()
+                identities.append((status.st_ino, status.st_mtime_ns))
+    return identities
 
 
 def require_safe_name(copy: WorkingCopy, folder: FolderConfig) -> None:

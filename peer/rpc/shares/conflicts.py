@@ -17,10 +17,11 @@ from peer.storage.atomic import Tree, rename_new
 from peer.storage.index import Signature
 from peer.storage.trash import Trash
 from peer.sync.change_log import subject_of
-from peer.sync.private_paths import ignores_of
+from peer.sync.private_paths import database_identities, ignores_of, is_shared
+from peer.sync.state import transitions
 from peer.sync.state.copies import LiveCopy
 from state_machine.schema.timestamps import rfc3339
-from trimaran.errors import NotFoundError
+from trimaran.errors import DeniedError, NotFoundError
 from trimaran.reports import SyncFolder
 
 log = logging.getLogger("trimaran.peer.sync")
@@ -91,6 +92,7 @@ async def resolve_conflict(host: Host, live: LiveCopy, path: str, keep: Keep) ->
             if keep == "original":
                 trash.put(copy, tree, conflict_copy)
                 return
+            _reject_private(live, conflict_copy)
             target = original
             if keep == "both":
                 candidates = permanent_copy_paths(conflict_copy)
@@ -100,9 +102,25 @@ async def resolve_conflict(host: Host, live: LiveCopy, path: str, keep: Keep) ->
             check_new_path(store, live, target, copy.folder / conflict_copy, allowed=allowed)
             if keep == "copy" and os.path.lexists(copy.folder / original):
                 trash.put(copy, tree, original)
+            # A password database that the group has must not become private under its new name.
+            shared = (path for path, row in store.index.rows_at(copy, [conflict_copy]) if is_shared(row))
+            live.apply(transitions.add_database_copies, database_identities(copy, shared))
             rename_new(tree.at(conflict_copy), tree.at(target))
 
     await change_files(host, live, resolve, f"resolved the conflict {conflict_copy!r} by keeping {keep!r}")
+
+
+def _reject_private(live: LiveCopy, conflict_copy: str) -> None:
+    """Raise `DeniedError` if a conflict copy is secret or ignored, because another name could publish it."""
+    observation = live.local.observation
+    issue = observation.issues.get(conflict_copy)
+    is_private = conflict_copy in observation.ignored or (issue is not None and issue.code == "secrets")
+    if is_private and live.synced_folder is not None and live.synced_folder.publishes:
+        raise DeniedError(
+            f"{conflict_copy!r} is private, and renaming it could publish it. Nothing was changed.",
+            code="private-path",
+            hint="If the group may have it, rename it yourself.",
+        )
 
 
 async def change_files(host: Host, live: LiveCopy, change: Callable[[Trash], None], action: str) -> None:

@@ -13,7 +13,7 @@ from __future__ import annotations
 import os
 import posixpath
 import sys
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from functools import cache
 from itertools import chain
 from pathlib import Path
@@ -22,7 +22,6 @@ from typing import Final
 from peer.home.records import PathIssue
 from peer.paths import (
     canonical_name,
-    conflict_original_path,
     covering_path,
     parent_of,
     path_in_share,
@@ -30,7 +29,7 @@ from peer.paths import (
 )
 from peer.patterns import Patterns
 from peer.storage import sqlite_files
-from peer.storage.index import ContentScope, Row
+from peer.storage.index import Row
 from peer.storage.plan import Plan, Policy, Selector, has_same_content
 from peer.storage.secret_files import ENCRYPTED_SUFFIX, secret_folder_markers
 from peer.storage.store import Store
@@ -76,16 +75,6 @@ def blocked_private_paths(store: Store, job: UpdateJob, plan: Plan) -> dict[str,
         for path, issue in blocked.items()
         if not (path.endswith(ENCRYPTED_SUFFIX) and changes.get(path))
     }
-
-
-def copies_of_shared_databases(rows: Mapping[str, Row], conflict_copies: Iterable[str]) -> list[str]:
-    """Return the conflict copies of password databases that had been synced according to `rows`, by path in the share."""
-    return [
-        path_in_share(path)
-        for path in conflict_copies
-        if path.endswith(ENCRYPTED_SUFFIX)
-        if (row := rows.get(conflict_original_path(path) or path)) and row.scope is ContentScope.GROUP
-    ]
 
 
 def capturing_links(store: Store, job: UpdateJob, plan: Plan) -> dict[str, PathIssue]:

@@ -9,13 +9,13 @@ import asyncio
 import time
 from dataclasses import dataclass, field
 from itertools import islice
-from pathlib import Path
 from typing import Final
 
 from cluster.api.tasks import KeyedLocks, finish_even_if_cancelled
 from peer.download.errors import stalled
 from peer.download.space import DiskSpace, unfinished_bytes
 from peer.home.records import PathIssue, PendingSwitch, Selection
+from peer.paths import conflict_original_path
 from peer.sharing.offers import Offers
 from peer.storage import sqlite_files
 from peer.storage.index import TrashReason, disk_bytes
@@ -27,8 +27,8 @@ from peer.storage.trash import Trash
 from peer.storage.update import Outcome, Updater
 from peer.sync import errors
 from peer.sync.change_log import log_update, routine_log
-from peer.sync.private_paths import ignores_of
-from peer.sync.receive.guards import blocked_private_paths, copies_of_shared_databases, fits_issue_limit
+from peer.sync.private_paths import database_identities, ignores_of, is_shared
+from peer.sync.receive.guards import blocked_private_paths, fits_issue_limit
 from peer.sync.receive.job import OutdatedPlanError, UpdateJob, Work, unchanged_files, unplaced_content
 from peer.sync.scan.scanner import Scanner
 from peer.sync.state import folder_settings, transitions
@@ -208,9 +208,12 @@ class Placer:
             advance_marker(live)
         if job.is_two_way:
             live.apply(transitions.add_leftovers, outcome.remaining_folders.values())
-            if made := copies_of_shared_databases(work.rows, outcome.conflict_copies):
-                earlier = (path for path in live.copy.database_copies if Path(live.copy.path, path).exists())
-                live.apply(transitions.set_database_copies, [*earlier, *made])
+            shared = (
+                path
+                for path in outcome.conflict_copies
+                if is_shared(work.rows.get(conflict_original_path(path) or ""))
+            )
+            live.apply(transitions.add_database_copies, database_identities(live.copy, shared))
         # The files have changed even if their rows cannot be saved. The journal then has the rows.
         live.apply(transitions.advance_base, job.version, None, issues)
         live.commit(outcome.rows, transitions.advance_base, job.version, job.outstanding_paths(work), issues)

@@ -26,7 +26,6 @@ from peer.paths import (
     is_utf8,
     outermost_paths,
     parent_of,
-    path_in_share,
     with_ancestors,
 )
 from peer.storage import sqlite_files
@@ -40,7 +39,13 @@ from peer.storage.store import NO_RESOURCES, Store, open_in_copy
 from peer.storage.threads import OnRead
 from peer.storage.untracked import untracked
 from peer.sync.planning.situation import Presence
-from peer.sync.private_paths import PrivatePaths, ignores_of, saved_scan_options
+from peer.sync.private_paths import (
+    PrivatePaths,
+    database_identities,
+    ignores_of,
+    is_shared,
+    saved_scan_options,
+)
 from peer.sync.state.local_state import Change, Observation
 from peer.sync.state.metadata import is_disk_unavailable
 from trimaran.errors import TrimaranError
@@ -174,10 +179,13 @@ class Comparison:
         # Known files skip the ignore patterns and most checks for secrets. Every edit is checked, because a member
         # could send a harmless file with a secret's name, and could even make this device publish it once.
         known = PathsWhere(
-            lambda path: _is_shared(rows.get(path)) and rows[path].status is FileStatus.UNCHANGED
+            lambda path: is_shared(rows.get(path)) and rows[path].status is FileStatus.UNCHANGED
         )
         shared = PathsWhere(
-            lambda path: _is_shared(rows.get(path)) or path_in_share(path) in copy.database_copies
+            lambda path: (
+                is_shared(rows.get(path))
+                or not set(database_identities(copy, [path])).isdisjoint(copy.database_copies)
+            )
         )
         unchanged = PathsWhere(lambda path: rows.get(path) is _UNCHANGED_ROW)
         try:
@@ -318,10 +326,6 @@ def is_behind_link(copy: WorkingCopy, path: str) -> bool:
     """Whether a path, or a directory between it and the working copy's root, is a symlink."""
     parent = parent_of(copy.path)
     return any(os.path.islink(f"{parent}/{part}") for part in with_ancestors([path]) if "/" in part)  # noqa: PTH114 - faster
-
-
-def _is_shared(row: Row | None) -> bool:
-    return row is not None and row.is_file and row.scope is ContentScope.GROUP
 
 
 def _is_folder(change: Change, row: Row | None) -> bool:

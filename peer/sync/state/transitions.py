@@ -35,6 +35,7 @@ Three operations can be under way, and each has its own field:
 from __future__ import annotations
 
 from collections.abc import Container, Iterable
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -55,6 +56,9 @@ from peer.home.records import (
 )
 from peer.sync.planning.losses import recent_tallies
 from peer.tracker.group_view import position_of
+
+DATABASE_COPIES_MAX: Final = 64
+
 
 # --- The share ---
 
@@ -189,8 +193,9 @@ def add_leftovers(copy: WorkingCopy, paths: Iterable[str]) -> WorkingCopy:
     return replace(copy, leftovers=copy.leftovers.union(paths))
 
 
-def set_database_copies(copy: WorkingCopy, paths: Iterable[str]) -> WorkingCopy:
-    return replace(copy, database_copies=frozenset(paths))
+def add_database_copies(copy: WorkingCopy, identities: Iterable[tuple[int, int]]) -> WorkingCopy:
+    """Let these conflict copies be published. `identities` come from `database_identities`."""
+    return replace(copy, database_copies=(*copy.database_copies, *identities)[-DATABASE_COPIES_MAX:])
 
 
 # --- Commands ---

@@ -10,6 +10,7 @@ import pytest
 from peer.paths import conflict_copy_path
 from testkit.files import arrives, read, write
 from testkit.peers.devices import Device, Devices
+from testkit.peers.web_ui import web_ui
 from testkit.waiting import eventually, until
 from trimaran_cli.commands.files.sync import paths_to_review
 
@@ -55,6 +56,40 @@ async def test_a_secret_that_is_only_named_like_a_conflict_copy_is_listed_and_st
     await arrives(tmp_path / "anas/later", "later")
     report = await ben.until_sync(lambda folder: folder.conflicts and folder.questions)
     assert report.conflicts[0].original == str(tmp_path / "bens" / original)
+    assert name not in await ana.file_paths(SHARE)
+
+
+async def resolve(device: Device, path: str, keep: str) -> int:
+    """Answer a conflict in the web UI, and return the HTTP status."""
+    async with web_ui(device) as page:
+        arguments = {"group": "boats", "path": path, "keep": keep}
+        return (await page.ask("POST", "/api/do/ui.resolve_conflict", json=arguments))[0]
+
+
+async def test_keeping_a_private_conflict_copy_does_not_publish_it(devices: Devices, tmp_path: Path) -> None:
+    _, ben = await share_file(devices, tmp_path, "team.kdbx")
+    write(tmp_path / "bens", {conflict_copy_path("team.kdbx", "ben-2027-01-03"): "private"})
+    report = await ben.until_sync(lambda folder: folder.conflicts and folder.questions)
+    assert await resolve(ben, report.conflicts[0].path, "copy") == 403
+    assert (tmp_path / "bens/team.kdbx").read_text() == "first"
+
+
+@pytest.mark.parametrize("resolver", ["ana", "ben"])
+async def test_keeping_both_databases_publishes_them_but_no_later_file_with_the_copys_name(
+    devices: Devices, tmp_path: Path, resolver: str
+) -> None:
+    ana, ben = await share_file(devices, tmp_path, "team.kdbx")
+    await cause_conflict(ana, ben, tmp_path, "team.kdbx", "password")
+    name = Path((await ben.until_sync(lambda folder: folder.conflicts)).conflicts[0].path).name
+    device = ana if resolver == "ana" else ben
+    report = await device.until_sync(lambda folder: folder.conflicts and folder.sync_state == "up-to-date")
+    assert await resolve(device, report.conflicts[0].path, "both") == 200
+    await until(
+        lambda: len(list(tmp_path.glob("*s/team (*).kdbx"))) == 2 and not any(tmp_path.glob(f"*s/{name}"))
+    )
+
+    write(tmp_path / "bens", {name: "unrelated and private"})
+    await ben.until_sync(lambda folder: folder.questions)
     assert name not in await ana.file_paths(SHARE)
 
 
