@@ -22,7 +22,7 @@ _CONNECTION_FAILURES: Final = (
     "still-fetching",
 )
 NO_SOURCE: Final = "no device that it can reach is sending this version"
-_OTHER_PROBLEM: Final = "`trimaran sync list` on that device says why"
+_OTHER_PROBLEM: Final = "the status on that device says why"
 _REASONS: Final = dict.fromkeys(_CONNECTION_FAILURES, NO_SOURCE) | {
     "access-lost": "it has no access to the group",
     "ahead": "it keeps a version that this one does not include",

@@ -449,3 +449,15 @@ async def test_an_unknown_request_of_a_later_release_asks_for_newer_trackers(
     assert codes == (["unsupported"] * 3 if is_later else ["invalid", "no-such-route", "method-not-allowed"])
     assert await code("POST", GROUPS, {"name": 5}) == "invalid"
     assert (await trackers.call("GET", f"{GROUPS}?colour=red", login=trackers.anna)).status == 200
+
+
+async def test_forged_removal_proofs_are_ignored_and_their_number_is_limited(trackers: Trackers) -> None:
+    async def present(count: int) -> Reply:
+        proof = {"user": "anna", "revision": 1, "at_ms": 1, "signature": "forged"}
+        body = {"removals": [proof] * count}
+        return await trackers.call("POST", f"{GROUPS}/boats/removals", body=body, login=trackers.anna)
+
+    revision = trackers[0].machine.state.revision
+    assert (await present(limits.REMOVAL_PROOFS_MAX)).status == 200
+    assert trackers[0].machine.state.revision == revision
+    assert (await present(limits.REMOVAL_PROOFS_MAX + 1)).code == "invalid"

@@ -25,7 +25,7 @@ FILES = "/v1/groups/boats/files"
 # These routes need no pagination, because a limit in the state or the handler keeps their lists short.
 SHORT_LISTS = {
     *("status", "list_nodes", "list_operators", "list_signing_keys"),
-    *("list_replicas", "list_unconfirmed_peers"),
+    *("list_controllers", "list_replicas", "list_unconfirmed_peers"),
     *("show_risk", "count_last_copies", "show_swarm"),
 }
 

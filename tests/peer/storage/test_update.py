@@ -415,7 +415,7 @@ def test_only_ignored_files_follow_a_change_of_case_of_their_directory(ben: Rece
 
 
 def test_conflict_copies_overwrite_nothing_and_avoid_the_names_of_the_version(ben: Receiver) -> None:
-    first, second, third = (f"a.conflict-{LABEL}{counter}.txt" for counter in ("", "-2", "-3"))
+    first, second, third = (f"a.conflict-{LABEL}{counter}.txt" for counter in ("", "-000000", "-000001"))
     ben.get({"a.txt": b"old"})
     write_content(ben.target, {"a.txt": b"mine", first: b"earlier"})
     outcome = ben.get(new := {"a.txt": b"new", second: b"from a device with the same name"})
