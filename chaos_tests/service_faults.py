@@ -11,9 +11,9 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Final, Literal
 
-from cluster.api.tasks import AsyncCallback
 from peer.supervision.supervisor import Supervisor
 from peer.supervision.watchdog import Watchdog
+from trimaran.tasks import AsyncCallback
 
 FaultKind = Literal["exception", "hang"]
 KINDS: Final[tuple[FaultKind, ...]] = ("exception", "hang")

@@ -10,10 +10,10 @@ from typing import Final, Literal, TypeAlias
 
 from msgspec import field
 
-from cluster.api.network.addresses import host_and_port
 from trimaran.errors import usage_error
 from trimaran.hints import command_line
 from trimaran.home import primary_home
+from trimaran.network.addresses import host_and_port
 from trimaran.reports import Limits
 from trimaran.settings import HomeOptions
 from trimaran.structs import FrozenStruct

@@ -52,6 +52,8 @@ QUICK_DIRECTORIES = {
     "peer/storage",
     "peer/swarm",
     "state_machine",
+    "trimaran/network",
+    "trimaran/system",
     "trimaran_cli",
 }
 

@@ -17,11 +17,11 @@ from pathlib import Path
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
 from benchmarks.fleet.simulated_peer import SimulatedPeer, count_received_traffic
-from cluster.api.network.descriptors import raise_descriptor_limit
-from cluster.api.network.tls_buffers import use_small_tls_buffers
 from cluster.node.process import raised_gc_thresholds
 from peer.home.records import ShareKey
 from peer.settings import PeerSettings
+from trimaran.network.descriptors import raise_descriptor_limit
+from trimaran.network.tls_buffers import use_small_tls_buffers
 
 PEERS_PER_PROCESS = 500  # More peers get another process, up to one process per core.
 # Concurrent sign-ins per process. With more, the TLS handshakes would delay each other until they time out.

@@ -22,7 +22,6 @@ from aiohttp import web
 from aiohttp.client_proto import ResponseHandler
 
 from cluster.api import types as t
-from cluster.api.tasks import cancel_and_wait
 from cluster.client.errors import TrackerError
 from peer.download.driver import DownloadDriver
 from peer.download.peer_discovery import PeerDiscovery
@@ -42,6 +41,7 @@ from peer.tracker.events import TrackerEvents
 from peer.tracker.group_view import GroupView
 from state_machine.schema.names import ANY_KEY
 from trimaran.errors import UnavailableError
+from trimaran.tasks import cancel_and_wait
 
 GROUP = "crew"
 

@@ -12,10 +12,10 @@ from collections.abc import Callable, Collection
 from types import SimpleNamespace
 from typing import Any, Final
 
-from cluster.api.network import dialing
 from peer.sharing.listener import LimitedServer
 from peer.tracker import network_monitor
 from peer.tracker.relay_client import RelayClient
+from trimaran.network import dialing
 
 from . import tls
 from .loop import LOOP, Process, current_process, patch

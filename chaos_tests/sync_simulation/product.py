@@ -12,7 +12,6 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from pathspec import GitIgnoreSpec
 
 from chaos_tests.service_faults import faulty_supervise
-from cluster.api.network.time_slices import TimeSlices
 from cluster.client import http_exchange
 from cluster.client.tracker_pool import TrackerPool
 from cluster.service.periodic_tasks import PeriodicTasks
@@ -21,6 +20,7 @@ from peer.download.download import Download
 from peer.supervision.supervisor import Supervisor
 from peer.sync.status.rollout import Rollout
 from peer.tracker.swarm_listeners import Listener
+from trimaran.network.time_slices import TimeSlices
 
 from .loop import patch
 

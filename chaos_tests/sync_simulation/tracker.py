@@ -10,7 +10,6 @@ from typing import Any, Final, cast
 import msgspec
 
 from cluster.api import types as t
-from cluster.api.wall_clock import unix_ms
 from cluster.consensus import NodeInfo
 from cluster.http.server import make_runner
 from cluster.service.service import Service
@@ -20,6 +19,7 @@ from state_machine.machine import StateMachine
 from state_machine.recovery import begin_new_cluster
 from testkit.trackers import memory_consensus
 from testkit.trackers.memory_consensus import MemoryCluster
+from trimaran.wall_clock import unix_ms
 
 from .loop import Process, patch
 from .network import NETWORK, PORT

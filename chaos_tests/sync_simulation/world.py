@@ -10,10 +10,10 @@ from pathlib import Path
 from typing import Final
 
 from cluster.api import types as t
-from cluster.api.tasks import wait_for_event
 from state_machine import limits
 from trimaran.errors import TrimaranError
 from trimaran.reports import SyncMode
+from trimaran.tasks import wait_for_event
 
 from .device import SHARE, USERS, Device
 from .episodes import Episodes

@@ -27,8 +27,8 @@ from typing import Literal, NamedTuple
 from urllib.parse import quote, unquote
 
 from cluster.api import certificates
-from cluster.api.network.addresses import host_and_port
 from trimaran.hints import command_line
+from trimaran.network.addresses import host_and_port
 
 ADDRESSES_MAX = 8
 _BITS_128 = re.compile(r"[A-Za-z0-9_-]{22}")

@@ -17,13 +17,13 @@ from typing import Annotated, Final
 import aiohttp
 import msgspec
 
-from cluster.api.decoding import DECODE_ERRORS
-from cluster.api.network.addresses import host_and_port
-from cluster.api.network.peer_session import peer_session
 from cluster.api.types import Status, StatusResponse
 from cluster.client.http_exchange import Exchange, Succeeded, encode_request, exact_timeout
 from cluster.client.latest_position import LatestPosition
 from cluster.client.trusted_ca import TrustedCa
+from trimaran.decoding import DECODE_ERRORS
+from trimaran.network.addresses import host_and_port
+from trimaran.network.peer_session import peer_session
 
 TRACKERS_PATH: Final = "/v1/trackers"  # Served by peers.
 URLS_MAX: Final = 16

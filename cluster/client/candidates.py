@@ -18,7 +18,7 @@ from collections import deque
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from cluster.api.network.backoff import backoff_seconds
+from trimaran.network.backoff import backoff_seconds
 
 OPEN_SECONDS = 1.0
 OPEN_SECONDS_MAX = 30.0

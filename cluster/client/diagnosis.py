@@ -19,15 +19,15 @@ from typing import Final
 import aiohttp
 from yarl import URL
 
-from cluster.api.network.addresses import is_ip_address, is_private
-from cluster.api.network.dialing import open_directly, open_through_proxy
-from cluster.api.network.lifo_connector import tracker_dialer
-from cluster.api.network.peer_session import SingleUseConnector, peer_session
-from cluster.api.network.proxy import describe_proxy, proxy_for
-from cluster.api.network.resolver import CachingResolver
 from cluster.client.http_exchange import classify_failure
 from trimaran.formatting import format_count
 from trimaran.hints import command_line
+from trimaran.network.addresses import is_ip_address, is_private
+from trimaran.network.dialing import open_directly, open_through_proxy
+from trimaran.network.lifo_connector import tracker_dialer
+from trimaran.network.peer_session import SingleUseConnector, peer_session
+from trimaran.network.proxy import describe_proxy, proxy_for
+from trimaran.network.resolver import CachingResolver
 from trimaran.reports import NetworkCheck, NetworkStep
 
 CLOCK_ERROR_SECONDS_MAX: Final = 3600  # Certificates tolerate a day, so a smaller error is never the cause.

@@ -28,7 +28,6 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from cluster.api.problems import ROLLED_BACK
-from cluster.api.tasks import cancel_and_wait
 from cluster.api.tracker_health import NO_QUORUM
 from cluster.api.types import Problem
 from cluster.client.candidates import Candidates
@@ -43,6 +42,7 @@ from cluster.client.http_exchange import (
     is_node_local_rejection,
 )
 from trimaran.hints import command_line
+from trimaran.tasks import cancel_and_wait
 
 _log = logging.getLogger("trimaran.trackers")
 

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from datetime import UTC, datetime
 from email.utils import parsedate_to_datetime
 
-from cluster.api.wall_clock import unix_ms
+from trimaran.wall_clock import unix_ms
 
 _DIFFERENCE_MS_MAX = 60_000
 # How far the local clock is ahead of the trackers. Global, because all clients share the same system clock.

@@ -11,10 +11,10 @@ from collections.abc import Iterable
 from typing import Final
 
 from cluster.api.invite_links import ADDRESSES_MAX, InviteLink, LinkType, ca_pin_from_pem, new_secret
-from cluster.api.network.addresses import is_loopback_url, is_private_url
 from cluster.api.types import StatusResponse
 from cluster.client.client import TrackerClient
 from trimaran.hints import command_line
+from trimaran.network.addresses import is_loopback_url, is_private_url
 
 RESPONSE_SECONDS_MAX: Final = 3.0
 

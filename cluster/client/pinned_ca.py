@@ -15,11 +15,11 @@ import aiohttp
 from cluster.api.certificate_authority import certificate_to_pem
 from cluster.api.certificates import CertificateError, parse_certificate
 from cluster.api.invite_links import InviteLink, ca_pin_from_pem
-from cluster.api.network.lifo_connector import LifoConnector, tracker_dialer
-from cluster.api.tasks import cancel_and_wait
 from cluster.client.diagnosis import check_tracker, describe_failure
 from cluster.client.errors import Unavailable
 from cluster.client.http_exchange import exact_timeout
+from trimaran.network.lifo_connector import LifoConnector, tracker_dialer
+from trimaran.tasks import cancel_and_wait
 
 RESPONSE_BYTES_MAX = 64 << 10
 SECONDS_MAX = 10.0

@@ -16,8 +16,6 @@ from urllib.parse import urlsplit
 import aiohttp
 
 from cluster.api.logins import Login
-from cluster.api.network.lifo_connector import LifoConnector, tracker_dialer
-from cluster.api.tasks import cancel_and_wait
 from cluster.api.types import Status, StatusResponse, WatchMessage
 from cluster.client.candidates import Candidates
 from cluster.client.errors import ApiProblem, TrackerError, Unavailable, UnknownOutcome
@@ -36,6 +34,8 @@ from cluster.client.http_exchange import (
 from cluster.client.latest_position import LatestPosition
 from cluster.client.trusted_ca import TrustedCa
 from cluster.client.watch_stream import Heartbeat, WatchStream
+from trimaran.network.lifo_connector import LifoConnector, tracker_dialer
+from trimaran.tasks import cancel_and_wait
 
 LEARN_SECONDS = 300.0
 """The interval between discoveries. Signing key events in the event stream also trigger a discovery."""

@@ -33,8 +33,6 @@ from aiohttp import web
 from msgspec.structs import asdict
 
 from cluster.api import problems as kinds
-from cluster.api.decoding import DECODE_ERRORS
-from cluster.api.network.time_slices import TimeSlices
 from cluster.api.positions import POSITION_HEADER
 from cluster.api.routes import BY_NAME, ROUTES
 from cluster.api.types import Announce, ApiResponse, Watch
@@ -71,7 +69,9 @@ from state_machine.commands import Command
 from state_machine.errors import RuleError
 from state_machine.outcomes import RuleRejection
 from state_machine.schema.operations import BODY_BYTES_MAX, Access, Route
+from trimaran.decoding import DECODE_ERRORS
 from trimaran.formatting import format_count
+from trimaran.network.time_slices import TimeSlices
 from trimaran.releases import is_later
 
 log = logging.getLogger("cluster.http")

@@ -23,25 +23,25 @@ from aiohttp import web
 
 from cluster.api.logins import LoginClaims
 from cluster.api.memory_limit import memory_limit_bytes
-from cluster.api.network.acceptor import (
+from cluster.http.dispatcher import Dispatcher
+from cluster.service.rate_limits import SLICE_BYTES
+from cluster.service.request import Request
+from cluster.service.service import Service
+from cluster.service.settings import ServiceSettings
+from trimaran.network.acceptor import (
     Acceptor,
     ConnectionSlots,
     HandshakeRateLimiter,
     accept_with_tls,
     client_network,
 )
-from cluster.api.network.http_connection import (
+from trimaran.network.http_connection import (
     MEMORY_BYTES_PER_CONNECTION,
     BoundedConnection,
     abort_connection,
 )
-from cluster.api.network.server_log import server_log
-from cluster.api.network.site import AcceptorSite
-from cluster.http.dispatcher import Dispatcher
-from cluster.service.rate_limits import SLICE_BYTES
-from cluster.service.request import Request
-from cluster.service.service import Service
-from cluster.service.settings import ServiceSettings
+from trimaran.network.server_log import server_log
+from trimaran.network.site import AcceptorSite
 
 log = logging.getLogger("cluster.http")
 

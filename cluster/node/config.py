@@ -23,12 +23,12 @@ from urllib.parse import urlsplit
 import msgspec
 import tomlkit
 
-from cluster.api.network.addresses import join_host_port
 from cluster.consensus import NodeInfo
 from cluster.node.data_folder import DATA_FORMAT, DataFolder
 from cluster.node.errors import ConfigError
 from cluster.raft.settings import RaftSettings
 from cluster.service.settings import ServiceSettings
+from trimaran.network.addresses import join_host_port
 
 PREFIX = "TRIMARAN_"
 LOG_LEVELS = ("debug", "info", "warning", "error")

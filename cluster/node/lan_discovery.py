@@ -8,11 +8,11 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
-from cluster.api.network.lan import answer_queries, find_nodes
-from cluster.api.network.own_addresses import local_ip_addresses
-from cluster.api.tasks import cancel_and_wait
 from cluster.consensus import Consensus
 from cluster.node.config import NodeConfig
+from trimaran.network.lan import answer_queries, find_nodes
+from trimaran.network.own_addresses import local_ip_addresses
+from trimaran.tasks import cancel_and_wait
 
 POLL_SECONDS: Final = 3.0
 TRIAL_SECONDS: Final = 5.0  # How long Raft dials a discovered address instead of the one in the membership.

@@ -28,10 +28,6 @@ from cluster.api import certificates
 from cluster.api.certificate_authority import utc_now
 from cluster.api.certificates import CertificateError
 from cluster.api.durable_files import write_durably
-from cluster.api.network import event_loop
-from cluster.api.network.descriptors import raise_descriptor_limit
-from cluster.api.network.tls_buffers import use_small_tls_buffers
-from cluster.api.tasks import cancel_and_wait
 from cluster.consensus import AddressTakenError, Consensus, ConsensusStartError, MembershipError, NodeInfo
 from cluster.http.server import LimitedSite, make_runner
 from cluster.node.certificates import authority as tls
@@ -61,6 +57,10 @@ from cluster.service.service import Service
 from state_machine.commands import SetPolicy
 from state_machine.machine import StateMachine
 from trimaran.errors import TrimaranError
+from trimaran.network import event_loop
+from trimaran.network.descriptors import raise_descriptor_limit
+from trimaran.network.tls_buffers import use_small_tls_buffers
+from trimaran.tasks import cancel_and_wait
 
 _log = logging.getLogger("cluster.app")
 

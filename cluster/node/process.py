@@ -20,9 +20,9 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
 
-from cluster.api.safe_logs import SafeFormatter, redact_secrets
 from cluster.node.data_folder import ClusterIdentity, DataFolder
 from cluster.node.errors import NodeConflictError, NodeError
+from trimaran.safe_logs import SafeFormatter, redact_secrets
 
 EXIT_CONFLICT = 5
 """The exit code of a child process whose data folder or port is used by another process."""

@@ -22,8 +22,6 @@ from typing import Final
 
 from cluster.api.certificates import CertificateError
 from cluster.api.durable_files import write_durably
-from cluster.api.network.own_addresses import LOOPBACK, local_ip_addresses
-from cluster.api.tasks import cancel_and_wait
 from cluster.client.address_updates import TrackerUrls, call_daemon
 from cluster.node.certificates.renewal import CertificateRenewal
 from cluster.node.config import HostPort, NodeConfig, http_address, load_config, render_node_toml
@@ -33,6 +31,8 @@ from cluster.service.rate_limits import resolve_quota_owner
 from cluster.service.service import Service
 from state_machine.state.rows import Peer
 from state_machine.state.state import State
+from trimaran.network.own_addresses import LOOPBACK, local_ip_addresses
+from trimaran.tasks import cancel_and_wait
 
 _log = logging.getLogger("trimaran.moves")
 

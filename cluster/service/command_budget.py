@@ -21,7 +21,6 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Final
 
 from cluster.api import problems as kinds
-from cluster.api.tasks import KeyedLocks
 from cluster.service.problems import ProblemError
 from cluster.service.rate_limits import ROWS_BURST_SECONDS, RateLimit, creator_quota, resolve_quota_owner
 from cluster.service.settings import ServiceSettings
@@ -30,6 +29,7 @@ from state_machine import limits
 from state_machine.machine import StateMachine
 from state_machine.state.rows import file_key
 from state_machine.state.state import State
+from trimaran.tasks import KeyedLocks
 
 WAIT_SECONDS_MAX: Final = 3.0  # The longest wait in a queue. Well below the client's timeout per attempt.
 # This many accesses cost one row. Reads get more per row, because a command delays writes on every node.

@@ -6,7 +6,7 @@ import asyncio
 import logging
 from collections.abc import Callable
 
-from cluster.api.tasks import AsyncCallback, cancel_and_wait
+from trimaran.tasks import AsyncCallback, cancel_and_wait
 
 log = logging.getLogger("cluster.service")
 

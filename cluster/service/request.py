@@ -19,7 +19,6 @@ from msgspec.structs import asdict
 
 from cluster.api import problems as kinds
 from cluster.api.logins import LoginClaims
-from cluster.api.network.acceptor import client_network
 from cluster.api.routes import VERSION_HEADER
 from cluster.service.authority import Operator
 from cluster.service.problems import ProblemError
@@ -27,6 +26,7 @@ from state_machine.commands import AnyCommand
 from state_machine.limits import REQUEST_ID_AHEAD_MS_MAX
 from state_machine.schema.names import uuid7_ms
 from state_machine.schema.operations import Route
+from trimaran.network.acceptor import client_network
 from trimaran.releases import SILENT_VERSION, release_of
 
 # The fields of commands that come from the node's clock and settings, and so differ between retries.

@@ -16,7 +16,6 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import asdict
 
-from cluster.api.tasks import TaskSet, cancel_and_wait
 from peer.daemon.slow_calls import WaitSampler
 from peer.rpc.dispatch import dispatch
 from peer.rpc.errors import user_error
@@ -43,6 +42,7 @@ from trimaran.protocol import (
 from trimaran.releases import is_later
 from trimaran.rpc.method import RPC_METHODS
 from trimaran.settings import HomeOptions
+from trimaran.tasks import TaskSet, cancel_and_wait
 
 UNSENT_BYTES_MAX: Final = 1 << 20  # Progress events are dropped while a client has this much unread.
 DATA_BYTES_MAX: Final = 1 << 20  # Per `Data` message. This bounds the memory that a slow client costs.

@@ -7,7 +7,6 @@ import logging
 from pathlib import Path
 from typing import Final
 
-from cluster.api.tasks import cancel_and_wait
 from peer.home.account import signed_in_user
 from peer.rpc.host import call_daemon
 from peer.web.welcome import welcome
@@ -16,6 +15,7 @@ from trimaran.daemon.autostart import enable_autostart, install_launcher
 from trimaran.errors import DeniedError
 from trimaran.hints import command_line
 from trimaran.settings import load_home_options
+from trimaran.tasks import cancel_and_wait
 
 log = logging.getLogger("trimaran.peer")
 

@@ -19,9 +19,9 @@ from contextlib import contextmanager, suppress
 from io import TextIOWrapper
 from pathlib import Path
 
-from cluster.api.safe_logs import SafeFormatter
 from trimaran.errors import UsageError
 from trimaran.home import DAEMON_LOG
+from trimaran.safe_logs import SafeFormatter
 from trimaran.settings import HomeOptions
 
 FILE_BYTES_MAX = 4 << 20

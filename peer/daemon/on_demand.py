@@ -19,12 +19,12 @@ from typing import NoReturn
 
 import msgspec
 
-from cluster.api.network import event_loop
 from peer.daemon.control_server import failure_message
 from peer.daemon.lifecycle import running_daemon
 from peer.daemon.log import log_to_home
 from peer.home.home import HomeInUseError
 from peer.rpc.errors import user_error
+from trimaran.network import event_loop
 from trimaran.protocol import Failure, Result
 from trimaran.settings import HomeOptions
 

@@ -6,7 +6,6 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import Executor
 from dataclasses import dataclass
 
-from cluster.api.tasks import finish_even_if_cancelled
 from peer.bitfield import PieceSet
 from peer.download.driver import Contribution, DownloadDriver, Sink
 from peer.download.peer_discovery import PeerDiscovery
@@ -19,6 +18,7 @@ from peer.swarm.connections import SwarmConnections
 from peer.swarm.response_budget import ResponseBudget
 from peer.swarm.swarm import Swarm, SwarmKey
 from peer.tracker.agent import TrackerAgent
+from trimaran.tasks import finish_even_if_cancelled
 
 
 @dataclass(eq=False)

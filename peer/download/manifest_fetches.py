@@ -10,13 +10,13 @@ from dataclasses import dataclass
 from typing import Final
 
 from cluster.api import types as t
-from cluster.api.tasks import TaskSet
 from peer.download.downloads import Downloads
 from peer.download.errors import share_label
 from peer.manifest import Manifest
 from peer.swarm.swarm import SwarmKey
 from peer.tracker.credentials import Credentials
 from trimaran.errors import UnfinishedError
+from trimaran.tasks import TaskSet
 
 PATIENCE_SECONDS: Final = 3.0  # The timeout while no peer sends the manifest.
 SLOW_SECONDS_MAX: Final = 1800.0  # The timeout while a peer is sending it.

@@ -18,7 +18,6 @@ from dataclasses import dataclass
 from typing import Final
 
 from cluster.api import types as t
-from cluster.api.tasks import KeyedLocks
 from peer.home.records import GroupKey
 from peer.manifest import Manifest
 from peer.manifest_folder import file_sizes
@@ -29,6 +28,7 @@ from peer.storage.store import Store
 from peer.tracker.group_view import GroupViews
 from trimaran.errors import NoSpaceError
 from trimaran.formatting import format_size
+from trimaran.tasks import KeyedLocks
 
 # A publisher's allowance equals the folder's quota, but is never less than this.
 QUOTA_BYTES_MIN: Final = 8 << 20

@@ -15,7 +15,6 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final
 
-from cluster.api.tasks import TaskSet
 from cluster.client.errors import TrackerError
 from peer.caches import evict_oldest
 from peer.chunks import SMALL_BYTES_MAX, ChunkList, ChunkListError
@@ -34,6 +33,7 @@ from peer.tracker.agent import TrackerAgent
 from peer.tracker.group_view import GroupView
 from trimaran.errors import DeniedError, TrimaranError, UnfinishedError
 from trimaran.reports import Entry
+from trimaran.tasks import TaskSet
 
 READERS_MAX: Final = 128  # Concurrent calls of `read`.
 READINGS_MAX: Final = 16  # Open readings. More stay open only while they are in use.

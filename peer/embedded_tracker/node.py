@@ -26,10 +26,6 @@ from cluster.api.device import device_name, machine_id
 from cluster.api.durable_files import write_durably
 from cluster.api.invite_links import InviteLink, hash_secret
 from cluster.api.logins import Login, verify_login
-from cluster.api.network.addresses import host_and_port, is_ip_address, is_loopback, join_host_port
-from cluster.api.network.own_addresses import LOOPBACK, local_ip_addresses
-from cluster.api.network.ports import free_port
-from cluster.api.tasks import cancel_and_wait
 from cluster.node.config import NodeConfig, http_address, load_config, parse_config
 from cluster.node.data_folder import ClusterIdentity, DataFolder
 from cluster.node.errors import NodeConflictError
@@ -47,8 +43,12 @@ from trimaran.errors import ConflictError, UsageError
 from trimaran.formatting import format_time
 from trimaran.hints import LAPTOP_TRACKER_ADVICE, command_line
 from trimaran.home import has_tracker, lock_holder, saved_ca_path, tracker_folder
+from trimaran.network.addresses import host_and_port, is_ip_address, is_loopback, join_host_port
+from trimaran.network.own_addresses import LOOPBACK, local_ip_addresses
+from trimaran.network.ports import free_port
 from trimaran.ownership import reject_foreign_owner
 from trimaran.settings import HomeOptions
+from trimaran.tasks import cancel_and_wait
 
 FIRST_PORT = 7000
 FOLDER_NOTE = "tracker-folder"  # A file in the home that contains the path of a node's data folder.

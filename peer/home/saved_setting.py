@@ -14,8 +14,8 @@ from typing import Final, TypeVar
 
 import msgspec
 
-from cluster.api.tasks import finish_in_thread, wait_for_event
 from peer.home.state_db import StateDatabase
+from trimaran.tasks import finish_in_thread, wait_for_event
 
 log = logging.getLogger("trimaran.peer.home")
 

@@ -9,13 +9,13 @@ from urllib.parse import quote
 import msgspec
 from msgspec import Struct
 
-from cluster.api.wall_clock import unix_ms
 from peer.home.records import ShareKey
 from peer.home.state_db import StateDatabase
 from peer.paths import base_name
 from peer.settings import PublicLinkAddress
 from state_machine.schema.timestamps import rfc3339
 from trimaran.reports import Kind, Progress, PublicLinkInfo, State
+from trimaran.wall_clock import unix_ms
 
 SETTING: Final = "public-links"
 

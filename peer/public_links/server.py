@@ -32,7 +32,6 @@ from urllib.parse import quote, unquote, urlsplit
 from aiohttp import web
 from msgspec.structs import replace
 
-from cluster.api.tasks import KeyedLocks, finish_even_if_cancelled
 from peer.errors import cannot_listen_error
 from peer.home.records import GroupKey
 from peer.manifest import FileEntry, FolderEntry, LinkEntry, Manifest
@@ -49,6 +48,7 @@ from peer.swarm.swarm import Swarms
 from peer.tracker.local_addresses import LocalAddresses
 from trimaran.errors import TrimaranError, UsageError
 from trimaran.hints import command_line
+from trimaran.tasks import KeyedLocks, finish_even_if_cancelled
 
 log = logging.getLogger("trimaran.peer.public_links")
 

@@ -26,7 +26,6 @@ from typing import Final, NamedTuple
 from msgspec import Struct
 
 from cluster.api import types as t
-from cluster.api.tasks import cancel_and_wait
 from cluster.client.errors import TrackerError
 from peer.chunks import blake3_digest
 from peer.download.activity import Activity
@@ -48,6 +47,7 @@ from peer.tracker.agent import TrackerAgent
 from state_machine import limits
 from trimaran.errors import TrimaranError
 from trimaran.reports import State
+from trimaran.tasks import cancel_and_wait
 
 log = logging.getLogger("trimaran.peer.replica")
 

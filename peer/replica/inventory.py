@@ -20,7 +20,6 @@ from typing import TypeVar
 import msgspec
 
 from cluster.api import types as t
-from cluster.api.tasks import KeyedLocks, finish_even_if_cancelled, finish_in_thread
 from peer.download.space import DiskSpace
 from peer.home.records import GroupKey
 from peer.manifest import Manifest
@@ -37,6 +36,7 @@ from peer.tracker.agent import TrackerAgent
 from state_machine.limits import REMOVED_RETENTION_MS
 from trimaran.errors import NoSpaceError
 from trimaran.structs import convert_struct
+from trimaran.tasks import KeyedLocks, finish_even_if_cancelled, finish_in_thread
 
 T = TypeVar("T")
 

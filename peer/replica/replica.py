@@ -16,8 +16,6 @@ from typing import Final
 from msgspec import Struct
 
 from cluster.api import types as t
-from cluster.api.batching import batched
-from cluster.api.tasks import finish_in_thread, wait_for_event
 from cluster.client.errors import TrackerError
 from peer.download.downloads import Downloads
 from peer.download.space import DiskSpace
@@ -33,9 +31,11 @@ from peer.storage.trash import Trash
 from peer.tracker.agent import TrackerAgent
 from peer.tracker.group_view import GroupView
 from state_machine.limits import CLAIMS_PER_REQUEST_MAX
+from trimaran.batching import batched
 from trimaran.errors import UsageError
 from trimaran.hints import command_line
 from trimaran.reports import LocalReplica, OrphanedShare, SkippedShare
+from trimaran.tasks import finish_in_thread, wait_for_event
 
 log = logging.getLogger("trimaran.peer.replica")
 

@@ -12,7 +12,6 @@ from typing import Final
 import msgspec
 
 from cluster.api import types as t
-from cluster.api.tasks import cancel_and_wait
 from peer.errors import path_as_utf8, translated_errors
 from peer.home.records import GroupKey
 from peer.home.state_db import StateDatabase
@@ -31,6 +30,7 @@ from peer.tracker.group_view import GroupView
 from trimaran.errors import ConflictError, IntegrityError, NotFoundError
 from trimaran.hints import command_line
 from trimaran.reports import LocalReplica
+from trimaran.tasks import cancel_and_wait
 
 log = logging.getLogger("trimaran.peer.replica")
 

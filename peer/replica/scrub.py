@@ -16,12 +16,12 @@ from dataclasses import dataclass
 from itertools import chain
 from typing import Final
 
-from cluster.api.tasks import wait_for_event
 from peer.replica.inventory import Inventory
 from peer.replica.objects import StoredShare
 from peer.settings import Timings
 from peer.storage.index import Signature
 from peer.storage.threads import Author, FileThreads, OnRead
+from trimaran.tasks import wait_for_event
 
 log = logging.getLogger("trimaran.peer.replica")
 

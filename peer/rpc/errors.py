@@ -12,7 +12,6 @@ from pathlib import Path
 
 from cluster.api.certificates import CertificateError
 from cluster.api.invite_links import LinkError
-from cluster.api.safe_logs import redact_secrets
 from cluster.client.errors import TrackerError
 from cluster.node.errors import (
     ConfigError,
@@ -33,6 +32,7 @@ from trimaran.errors import (
     usage_error,
 )
 from trimaran.hints import command_line
+from trimaran.safe_logs import redact_secrets
 
 
 def user_error(error: BaseException, home: Path) -> TrimaranError:

@@ -22,7 +22,6 @@ from typing import Annotated, Any, Final, Self, TypeVar
 from msgspec import Meta
 from msgspec.structs import asdict
 
-from cluster.api.tasks import finish_even_if_cancelled
 from cluster.client.client import TrackerClient
 from peer.errors import translated_errors
 from peer.home.account import Account, signed_in, tracker_client
@@ -38,6 +37,7 @@ from trimaran.daemon.connection import Connection
 from trimaran.daemon.routing import Clusters
 from trimaran.rpc.method import rpc_name
 from trimaran.settings import HomeOptions
+from trimaran.tasks import finish_even_if_cancelled
 
 log = logging.getLogger("trimaran.peer")
 

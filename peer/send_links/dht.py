@@ -18,11 +18,11 @@ from typing import Any, Final, TypeAlias
 
 import msgspec
 
-from cluster.api.network.addresses import host_and_port
 from peer.bencoding import bdecode, bencode
 from peer.send_links.keys import SendLinkKeys
 from peer.send_links.peer_search import Found
 from peer.tracker.local_addresses import peer_url
+from trimaran.network.addresses import host_and_port
 from trimaran.reports import OnNote
 
 Address: TypeAlias = tuple[str, int]

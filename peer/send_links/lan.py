@@ -17,12 +17,12 @@ from typing import Final
 from zeroconf import Error, ServiceStateChange
 from zeroconf.asyncio import AsyncServiceBrowser, AsyncServiceInfo, AsyncZeroconf
 
-from cluster.api.network.addresses import host_and_port
-from cluster.api.network.lan import SERVICE, open_mdns
-from cluster.api.network.own_addresses import private_interfaces
 from peer.send_links.keys import SendLinkKeys
 from peer.send_links.peer_search import Found
 from peer.tracker.local_addresses import LocalAddresses, peer_url
+from trimaran.network.addresses import host_and_port
+from trimaran.network.lan import SERVICE, open_mdns
+from trimaran.network.own_addresses import private_interfaces
 
 log = logging.getLogger("trimaran.peer.lan")
 

@@ -21,12 +21,12 @@ import msgspec
 from jwt.utils import base64url_decode, base64url_encode
 from msgspec import Meta, Struct
 
-from cluster.api.decoding import DECODE_ERRORS
 from cluster.api.invite_links import SURROUNDING_CHARS, LinkError
-from cluster.api.network.addresses import host_and_port
 from peer.paths import PathError, check_name
 from state_machine import limits
 from state_machine.commands.files import FileSize
+from trimaran.decoding import DECODE_ERRORS
+from trimaran.network.addresses import host_and_port
 from trimaran.reports import Kind
 from trimaran.structs import FrozenStruct
 

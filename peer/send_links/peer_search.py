@@ -14,11 +14,11 @@ from dataclasses import dataclass
 from typing import Any, Final, TypeAlias
 
 from cluster.api.certificates import remote_peer_id
-from cluster.api.network.addresses import host_and_port
-from cluster.api.network.dialing import open_peer_socket
-from cluster.api.tasks import cancel_and_wait, wait_for_event
 from cluster.api.types import SwarmPeer
 from peer.send_links.keys import SendLinkKeys
+from trimaran.network.addresses import host_and_port
+from trimaran.network.dialing import open_peer_socket
+from trimaran.tasks import cancel_and_wait, wait_for_event
 
 CONNECT_SECONDS_MAX: Final = 4.0
 SEARCH_SECONDS_MAX: Final = 20.0  # How long to wait for discovery to find the first peer.

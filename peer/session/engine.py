@@ -15,9 +15,6 @@ from dataclasses import dataclass
 from functools import partial
 
 from cluster.api import types as t
-from cluster.api.network.addresses import join_host_port
-from cluster.api.network.ports import free_port
-from cluster.api.tasks import KeyedLocks, cancel_and_wait
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
 from peer.download.downloads import Downloads
@@ -69,7 +66,10 @@ from peer.tracker.reachability import describe_reachability
 from trimaran.errors import UnavailableError
 from trimaran.hints import command_line
 from trimaran.home import chosen_address
+from trimaran.network.addresses import join_host_port
+from trimaran.network.ports import free_port
 from trimaran.reports import ConnectedPeer, Limits, NetworkPath
+from trimaran.tasks import KeyedLocks, cancel_and_wait
 
 
 @dataclass(eq=False)

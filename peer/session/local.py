@@ -11,7 +11,6 @@ from typing import NamedTuple
 
 from msgspec.structs import asdict, replace
 
-from cluster.api.tasks import finish_even_if_cancelled
 from cluster.client.address_updates import TRACKERS_PATH
 from cluster.client.client import TrackerClient
 from peer.errors import not_signed_in_error, translated_errors
@@ -38,6 +37,7 @@ from trimaran.reports import (
     SyncFolder,
     Transfer,
 )
+from trimaran.tasks import finish_even_if_cancelled
 
 
 class PeerStatus(NamedTuple):

@@ -14,7 +14,6 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from cluster.api.tasks import wait_for_event
 from cluster.client.errors import TrackerError
 from peer.sharing.held import offered_manifest_ids
 from peer.storage.history import History
@@ -22,6 +21,7 @@ from peer.storage.store import Store
 from peer.storage.threads import Author, FileThreads, OnRead
 from peer.storage.trash import Trash
 from peer.tracker.agent import TrackerAgent
+from trimaran.tasks import wait_for_event
 
 log = logging.getLogger("trimaran.peer.sharing")
 

@@ -23,16 +23,16 @@ from aiohttp import web
 
 from cluster.api.certificates import remote_peer_id
 from cluster.api.memory_limit import memory_limit_bytes
-from cluster.api.network.acceptor import Acceptor, ConnectionSlots, accept_with_tls, client_network
-from cluster.api.network.dialing import closed_on_error
-from cluster.api.network.http_connection import (
+from peer.swarm.rendezvous import Circuit
+from trimaran.network.acceptor import Acceptor, ConnectionSlots, accept_with_tls, client_network
+from trimaran.network.dialing import closed_on_error
+from trimaran.network.http_connection import (
     MEMORY_BYTES_PER_CONNECTION,
     BoundedConnection,
     abort_connection,
 )
-from cluster.api.network.server_log import server_log
-from cluster.api.network.time_slices import TimeSlices
-from peer.swarm.rendezvous import Circuit
+from trimaran.network.server_log import server_log
+from trimaran.network.time_slices import TimeSlices
 from trimaran.reports import NetworkPath
 
 log = logging.getLogger("trimaran.peer.listener")

@@ -23,7 +23,6 @@ from dataclasses import dataclass
 from typing import Final
 
 from cluster.api import types as t
-from cluster.api.tasks import KeyedLocks, finish_in_thread, wait_for_event
 from cluster.client.errors import TrackerError
 from peer.bitfield import PieceSet, from_wire, full_mask, to_wire, without
 from peer.errors import is_unreachable_or_unknown, translate_tracker_error
@@ -51,6 +50,7 @@ from peer.swarm.connections import SwarmConnections
 from peer.swarm.swarm import Swarm, SwarmKey, Swarms
 from peer.tracker.agent import TrackerAgent
 from peer.tracker.group_view import GroupView
+from trimaran.tasks import KeyedLocks, finish_in_thread, wait_for_event
 
 log = logging.getLogger("trimaran.peer.sharing")
 

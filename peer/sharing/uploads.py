@@ -15,10 +15,10 @@ from typing import Final
 
 from aiohttp import web
 
-from cluster.api.network.abort import abort
 from cluster.api.tokens import Claims
 from peer.strategy.bandwidth import RateLimiter
 from peer.swarm.swarm import Swarm
+from trimaran.network.abort import abort
 
 WRITE_BYTES: Final = 256 << 10  # The size of one write without a rate limit.
 WRITE_SECONDS_MAX: Final = 30.0  # A peer that does not read for this long loses its slot.

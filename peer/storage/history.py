@@ -31,7 +31,6 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cluster.api.batching import batched
 from cluster.api.durable_files import sync_all, sync_folder
 from peer.chunks import blake3_digest
 from peer.home.records import GroupKey, WorkingCopy
@@ -42,6 +41,7 @@ from peer.storage.index import FileStatus, Row, TrashReason, TrashRow, disk_byte
 from peer.storage.store import Store, open_in_copy, open_regular_file
 from peer.storage.threads import OnRead
 from peer.storage.trash import Origin, Trash, as_snapshot, is_idle, is_in_trash, open_entry, total_used_bytes
+from trimaran.batching import batched
 
 DEFAULT_BUDGET_BYTES_MAX: Final = 10 << 30
 BATCH_FILES: Final = 500

@@ -9,8 +9,8 @@ from contextlib import AsyncExitStack
 from typing import Final, NamedTuple, TypeAlias, TypeVar
 from weakref import WeakValueDictionary
 
-from cluster.api.tasks import finish_even_if_cancelled
 from peer.supervision.jobs import JobPool, note_progress
+from trimaran.tasks import finish_even_if_cancelled
 
 T = TypeVar("T")
 OnRead: TypeAlias = Callable[[int], object]  # Takes the number of bytes that were just read.

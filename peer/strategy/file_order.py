@@ -10,9 +10,9 @@ from collections.abc import Iterable, Sequence
 from itertools import accumulate
 from typing import Final
 
-from cluster.api.batching import batched
 from peer.bitfield import PieceSet, mask_from_indices
 from peer.manifest import Manifest
+from trimaran.batching import batched
 
 # The first round takes about a second on a link of 1 MiB/s.
 FIRST_ROUND_BYTES: Final = 1 << 20

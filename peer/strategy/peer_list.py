@@ -15,12 +15,12 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Final
 
-from cluster.api.network.acceptor import ConnectionSlots
 from peer.bitfield import PieceSet, without
 from peer.strategy import events as ev
 from peer.strategy.events import Action, Fault
 from peer.strategy.peer_stats import ConnectionState, SourcePeer
 from peer.strategy.piece_picker import PiecePicker
+from trimaran.network.acceptor import ConnectionSlots
 
 CONNECTIONS_MAX: Final = 48  # A download opens no more connections than this, but may accept more.
 # The target for connections to leechers, including incoming ones. `have` traffic grows with the square of

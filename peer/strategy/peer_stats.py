@@ -10,11 +10,11 @@ from dataclasses import dataclass, field
 from enum import Enum, auto
 from typing import Final
 
-from cluster.api.network.backoff import backoff_seconds
 from peer.bitfield import PieceSet
 from peer.strategy.bandwidth import Delivery, Latency, RateMeter
 from peer.strategy.events import Fault
 from peer.strategy.request import Request
+from trimaran.network.backoff import backoff_seconds
 
 PIPELINE_DEPTH_MAX: Final = 64
 MANY_CONNECTIONS: Final = 6  # With this many connections, the swarm counts as large.

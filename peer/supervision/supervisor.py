@@ -7,11 +7,11 @@ import logging
 import time
 from typing import Final
 
-from cluster.api.network.backoff import backoff_seconds
-from cluster.api.safe_logs import redact_secrets
-from cluster.api.tasks import AsyncCallback, TaskSet
 from peer.supervision.watchdog import STALLED_SAMPLES, Watchdog, WatchedTask
 from trimaran.errors import TrimaranError
+from trimaran.network.backoff import backoff_seconds
+from trimaran.safe_logs import redact_secrets
+from trimaran.tasks import AsyncCallback, TaskSet
 
 log = logging.getLogger("trimaran.peer")
 

@@ -21,9 +21,9 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any, Final
 
-from cluster.api.tasks import wait_for_event
 from peer.supervision.jobs import Job, job_owner, unfinished_jobs
 from peer.supervision.stacks import AwaitStack, await_stack, format_all_stacks, format_task, idle
+from trimaran.tasks import wait_for_event
 
 log = logging.getLogger("trimaran.peer")
 

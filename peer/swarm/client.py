@@ -15,12 +15,12 @@ from typing import Final
 import aiohttp
 from msgspec import Struct
 
-from cluster.api.network.peer_session import peer_session
 from peer.strategy.bandwidth import RateLimiter, take_all
 from peer.strategy.events import Failure
 from peer.swarm.connection_errors import describe_connection_failure
 from peer.swarm.dialer import Call, Dialer, Endpoint
 from peer.swarm.keep_alive import KeepAliveConnector
+from trimaran.network.peer_session import peer_session
 from trimaran.reports import NetworkPath
 
 SILENCE_SECONDS_MAX: Final = 15.0  # A busy peer responds with 429 sooner than this.

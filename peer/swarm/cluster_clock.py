@@ -15,8 +15,8 @@ from collections.abc import Callable
 from typing import Final
 
 from cluster.api.tokens import SKEW_MS
-from cluster.api.wall_clock import unix_ms
 from trimaran.formatting import format_count
+from trimaran.wall_clock import unix_ms
 
 log = logging.getLogger("trimaran.peer.clock")
 

@@ -15,11 +15,11 @@ from typing import Final
 import aiohttp
 from aiohttp import web
 
-from cluster.api.tasks import TaskSet
 from cluster.api.tokens import Claims
 from peer.bitfield import PieceSet
 from peer.swarm.messages import Hello
 from trimaran.releases import release_of
+from trimaran.tasks import TaskSet
 
 FRAMES_WAITING_MAX: Final = 512
 CLOSE_SECONDS: Final = 1.0

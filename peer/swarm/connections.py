@@ -21,10 +21,6 @@ from weakref import WeakValueDictionary
 import aiohttp
 from aiohttp import web
 
-from cluster.api.network.acceptor import ConnectionSlots
-from cluster.api.network.peer_session import SingleUseConnector, peer_session
-from cluster.api.network.time_slices import TimeSlices
-from cluster.api.tasks import TaskSet, cancel_and_wait
 from cluster.api.tokens import Claims
 from peer.bitfield import BitfieldError, PieceSet, from_wire, to_wire, without
 from peer.caches import evict_oldest
@@ -53,7 +49,11 @@ from peer.swarm.messages import (
 )
 from peer.swarm.peer_exchange import PeerExchange
 from peer.swarm.swarm import Swarm, Swarms
+from trimaran.network.acceptor import ConnectionSlots
+from trimaran.network.peer_session import SingleUseConnector, peer_session
+from trimaran.network.time_slices import TimeSlices
 from trimaran.reports import NetworkPath
+from trimaran.tasks import TaskSet, cancel_and_wait
 from trimaran.version import __version__
 
 log = logging.getLogger("trimaran.peer.swarm")

@@ -25,16 +25,16 @@ import aiohttp
 from aiohttp.client_proto import ResponseHandler
 from msgspec import Struct
 
-from cluster.api.network.addresses import host_and_port, is_private
-from cluster.api.network.backoff import backoff_seconds
-from cluster.api.network.dialing import HEAD_START_SECONDS, open_peer_socket, open_socket, race
-from cluster.api.network.lifo_connector import Handshake
-from cluster.api.network.resolver import CachingResolver, preferring
-from cluster.api.tasks import cancel_and_wait, wait_for_event
 from peer.caches import evict_oldest
 from peer.swarm.connection_errors import describe_connection_failure
 from peer.swarm.rendezvous import RendezvousCaller, Technique
+from trimaran.network.addresses import host_and_port, is_private
+from trimaran.network.backoff import backoff_seconds
+from trimaran.network.dialing import HEAD_START_SECONDS, open_peer_socket, open_socket, race
+from trimaran.network.lifo_connector import Handshake
+from trimaran.network.resolver import CachingResolver, preferring
 from trimaran.reports import NetworkPath
+from trimaran.tasks import cancel_and_wait, wait_for_event
 
 log = logging.getLogger("trimaran.peer.swarm")
 

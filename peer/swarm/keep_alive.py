@@ -16,9 +16,9 @@ from aiohttp.client_proto import ResponseHandler
 from aiohttp.connector import Connection
 from aiohttp.http import HttpProcessingError, RawResponseMessage
 
-from cluster.api.network.abort import abort
-from cluster.api.network.lifo_connector import LifoConnector
 from peer.swarm.dialer import Dialer, current_call
+from trimaran.network.abort import abort
+from trimaran.network.lifo_connector import LifoConnector
 from trimaran.reports import NetworkPath
 
 # This limit applies to all peers together, because a member can register ever new peers.

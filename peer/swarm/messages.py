@@ -14,10 +14,10 @@ from typing import Annotated, Final, TypeAlias, get_args
 import msgspec
 from msgspec import Meta, Struct
 
-from cluster.api.decoding import DECODE_ERRORS
 from cluster.api.types import PeerId
 from peer.bitfield import PieceSet, from_wire, mask_from_indices, mask_indices, to_wire
 from state_machine import limits
+from trimaran.decoding import DECODE_ERRORS
 from trimaran.releases import SILENT_VERSION
 
 PEX_PEERS_MAX: Final = 64

@@ -26,10 +26,13 @@ import aiohttp
 import msgspec
 from msgspec import Meta, Struct
 
-from cluster.api.decoding import DECODE_ERRORS
-from cluster.api.network.acceptor import parse_ip, until_readable
-from cluster.api.network.addresses import host_and_port, is_ip_address, is_private
-from cluster.api.network.dialing import (
+from cluster.api.types import SocketAddress
+from peer.swarm.authorization import RequestRejectedError
+from peer.swarm.connection_errors import describe_connection_failure, describe_rejection
+from trimaran.decoding import DECODE_ERRORS
+from trimaran.network.acceptor import parse_ip, until_readable
+from trimaran.network.addresses import host_and_port, is_ip_address, is_private
+from trimaran.network.dialing import (
     HEAD_START_SECONDS,
     closed_on_error,
     connect_to_ip,
@@ -38,12 +41,9 @@ from cluster.api.network.dialing import (
     receive_exactly,
     share_port,
 )
-from cluster.api.network.peer_session import SingleUseConnector, peer_session
-from cluster.api.tasks import TaskSet, cancel_and_wait
-from cluster.api.types import SocketAddress
-from peer.swarm.authorization import RequestRejectedError
-from peer.swarm.connection_errors import describe_connection_failure, describe_rejection
+from trimaran.network.peer_session import SingleUseConnector, peer_session
 from trimaran.reports import NetworkPath
+from trimaran.tasks import TaskSet, cancel_and_wait
 
 RENDEZVOUS_PATH: Final = "/v2/rendezvous"
 BODY_BYTES_MAX: Final = 256

@@ -7,7 +7,6 @@ from dataclasses import dataclass
 from functools import partial
 
 from cluster.api import types as t
-from cluster.api.tasks import finish_in_thread
 from peer.download.downloads import Downloads
 from peer.errors import translated_errors
 from peer.sharing.offers import Offers
@@ -31,6 +30,7 @@ from peer.sync.state.copies import LiveCopy, Transition, WorkingCopies
 from peer.tracker.agent import TrackerAgent
 from peer.tracker.group_view import position_of
 from trimaran.errors import ConflictError
+from trimaran.tasks import finish_in_thread
 
 
 @dataclass(eq=False)

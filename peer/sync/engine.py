@@ -7,7 +7,6 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
-from cluster.api.tasks import KeyedLocks
 from peer.download.downloads import Downloads
 from peer.download.space import DiskSpace
 from peer.home.records import GroupKey, WorkingCopy
@@ -56,6 +55,7 @@ from peer.sync.status.transfers import TransferReports
 from peer.sync.top_level.discovery import TopLevel
 from peer.sync.top_level.renames import Renames
 from peer.tracker.agent import TrackerAgent
+from trimaran.tasks import KeyedLocks
 
 
 class SyncEngine:

@@ -19,8 +19,6 @@ from functools import lru_cache
 from typing import Any, Final, TypeAlias
 
 from cluster.api import types as t
-from cluster.api.network.backoff import backoff_seconds
-from cluster.api.tasks import cancel_and_wait, wait_for_event
 from peer.download.errors import UNUSABLE_MANIFEST_CODES
 from peer.home.home import Home
 from peer.home.records import FolderConfig, GetRequest, GroupKey, ShareRequest
@@ -44,8 +42,10 @@ from peer.tracker.agent import TrackerAgent
 from peer.tracker.group_view import GroupView, position_of
 from trimaran.errors import TrimaranError
 from trimaran.home import DAEMON_LOG
+from trimaran.network.backoff import backoff_seconds
 from trimaran.protocol import daemon_stopped_error
 from trimaran.reports import State, SyncState
+from trimaran.tasks import cancel_and_wait, wait_for_event
 
 log = logging.getLogger("trimaran.peer.sync")
 

@@ -16,7 +16,6 @@ from typing import Final
 from msgspec.structs import replace
 
 from cluster.api import types as t
-from cluster.api.tasks import finish_in_thread
 from peer.download.downloads import Downloads
 from peer.errors import is_transient
 from peer.home.records import FolderConfig
@@ -37,6 +36,7 @@ from peer.sync.state.copies import LiveCopy, Transition, WorkingCopies
 from peer.sync.state.local_state import Change
 from peer.tracker.agent import TrackerAgent
 from trimaran.errors import TrimaranError, UnavailableError
+from trimaran.tasks import finish_in_thread
 
 # How often a new folder tries again to fetch a likely manifest, before it goes on with the other versions.
 ADOPTION_RETRIES: Final = 4

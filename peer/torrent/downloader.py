@@ -31,13 +31,13 @@ import libtorrent
 import msgspec
 
 from cluster.api.durable_files import sync_data, sync_folder
-from cluster.api.network.proxy import proxy_for
 from peer.errors import translate_system_error
 from peer.paths import staging_name
 from peer.storage.atomic import Tree, remove_tree, rename_new
 from peer.storage.unsafe_paths import reject_homes, reject_unsafe_target
 from peer.torrent.messages import Complete, Crashed, Download, Failed, Response, Running
 from trimaran.errors import ConflictError, ErrorDocument, TrimaranError, UsageError
+from trimaran.network.proxy import proxy_for
 from trimaran.ownership import is_owned_by_user, make_own_folder
 from trimaran.reports import Progress, State, TorrentResult
 

@@ -13,7 +13,6 @@ from collections.abc import Awaitable
 from typing import Final, TypeVar
 
 from cluster.api import types as t
-from cluster.api.tasks import cancel_and_wait
 from cluster.client.client import TrackerClient
 from cluster.client.errors import Unavailable
 from peer.home.home import record_owner_name
@@ -35,6 +34,7 @@ from peer.tracker.network_monitor import NetworkMonitor
 from peer.tracker.relay_client import RelayClient
 from peer.tracker.saved_permissions import SavedPermissions
 from peer.tracker.swarm_listeners import SwarmListeners
+from trimaran.tasks import cancel_and_wait
 
 log = logging.getLogger("trimaran.peer.trackers")
 

@@ -16,7 +16,6 @@ from dataclasses import dataclass
 from typing import Final
 
 from cluster.api.certificates import CertificateError
-from cluster.api.tasks import TaskSet
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
 from peer.errors import is_rejection, translate_tracker_error
@@ -27,6 +26,7 @@ from peer.tracker.events import TrackerEvents
 from peer.tracker.saved_permissions import SavedPermissions, SavedToken
 from trimaran.errors import DeniedError
 from trimaran.hints import command_line
+from trimaran.tasks import TaskSet
 
 log = logging.getLogger("trimaran.peer.trackers")
 

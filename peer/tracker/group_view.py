@@ -21,7 +21,6 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from cluster.api import types as t
-from cluster.api.tasks import TaskSet, cancel_and_wait
 from cluster.client.client import TrackerClient
 from cluster.client.errors import ApiProblem, TrackerError
 from peer.errors import is_outage
@@ -29,6 +28,7 @@ from peer.home.records import GroupKey
 from peer.home.saved_setting import SavedSetting, write_rate_pause
 from peer.home.state_db import StateDatabase
 from peer.tracker.retries import retry_seconds
+from trimaran.tasks import TaskSet, cancel_and_wait
 
 log = logging.getLogger("trimaran.peer.trackers")
 

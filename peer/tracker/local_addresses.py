@@ -15,10 +15,10 @@ from collections.abc import Callable, Iterable
 from typing import Final, TypeAlias
 from urllib.parse import urlsplit
 
-from cluster.api.network.addresses import is_loopback, join_host_port
-from cluster.api.network.own_addresses import DEFAULT_ROUTE_PROBES, LOOPBACK, source_address_for
-from cluster.api.network.proxy import ProxyFailedError, proxy_for
 from state_machine import limits
+from trimaran.network.addresses import is_loopback, join_host_port
+from trimaran.network.own_addresses import DEFAULT_ROUTE_PROBES, LOOPBACK, source_address_for
+from trimaran.network.proxy import ProxyFailedError, proxy_for
 
 IpAddress: TypeAlias = ipaddress.IPv4Address | ipaddress.IPv6Address
 

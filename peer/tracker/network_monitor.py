@@ -11,7 +11,7 @@ import socket
 import time
 from typing import Final
 
-from cluster.api.network.own_addresses import DEFAULT_ROUTE_PROBES, source_address_for
+from trimaran.network.own_addresses import DEFAULT_ROUTE_PROBES, source_address_for
 
 # NTP slews the clock by far less than this between two polls, and connections survive a shorter sleep.
 JUMP_SECONDS_MIN: Final = 5.0

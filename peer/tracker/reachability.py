@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from cluster.api.network.addresses import is_loopback_url
 from peer.swarm.cluster_clock import ClusterClock
 from peer.tracker.relay_client import RelayClient
+from trimaran.network.addresses import is_loopback_url
 
 # The clock error beyond which this peer rejects valid peer certificates. They are backdated by one day, and
 # renewed two to three days before they expire.

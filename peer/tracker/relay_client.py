@@ -15,18 +15,18 @@ from weakref import WeakValueDictionary
 
 from cluster.api import problems
 from cluster.api import types as t
-from cluster.api.network.acceptor import ConnectionSlots, client_network
-from cluster.api.network.addresses import host_and_port
-from cluster.api.network.backoff import backoff_seconds
-from cluster.api.network.dialing import closed_on_error, open_socket
-from cluster.api.network.resolver import CachingResolver, preferring
-from cluster.api.tasks import TaskSet, cancel_and_wait, wait_for_event
 from cluster.client.client import TrackerClient
 from cluster.client.errors import ApiProblem, TrackerError
 from peer.supervision.stacks import idle
 from peer.swarm.rendezvous import Circuit
 from peer.tracker.events import TrackerEvents
 from peer.tracker.retries import jitter
+from trimaran.network.acceptor import ConnectionSlots, client_network
+from trimaran.network.addresses import host_and_port
+from trimaran.network.backoff import backoff_seconds
+from trimaran.network.dialing import closed_on_error, open_socket
+from trimaran.network.resolver import CachingResolver, preferring
+from trimaran.tasks import TaskSet, cancel_and_wait, wait_for_event
 
 log = logging.getLogger("trimaran.peer.trackers")
 

@@ -3,7 +3,7 @@
 import random
 from typing import Final
 
-from cluster.api.network.backoff import backoff_seconds
+from trimaran.network.backoff import backoff_seconds
 
 RETRY_SECONDS: Final = 0.5
 RETRY_SECONDS_MAX: Final = 10.0

@@ -22,7 +22,6 @@ import msgspec
 from aiohttp import web
 
 from cluster.api import certificates
-from cluster.api.network.lan import find_nodes
 from cluster.client.address_updates import (
     URLS_MAX,
     TrackerUrls,
@@ -35,6 +34,7 @@ from cluster.client.errors import TrackerError
 from peer.home.home import HomeCluster, load_cluster
 from peer.home.identity import Identity
 from peer.tracker.agent import TrackerAgent
+from trimaran.network.lan import find_nodes
 
 log = logging.getLogger("trimaran.peer.trackers")
 

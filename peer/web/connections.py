@@ -11,9 +11,9 @@ from typing import Final, Literal
 
 from aiohttp import web
 
-from cluster.api.network.acceptor import Acceptor, ConnectionSlots, accept_with_tls
-from cluster.api.network.http_connection import BoundedConnection, abort_connection
-from cluster.api.network.site import AcceptorSite
+from trimaran.network.acceptor import Acceptor, ConnectionSlots, accept_with_tls
+from trimaran.network.http_connection import BoundedConnection, abort_connection
+from trimaran.network.site import AcceptorSite
 
 log = logging.getLogger("trimaran.peer.web")
 

@@ -29,7 +29,6 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
-from cluster.api.tasks import cancel_and_wait
 from peer.errors import ConsentError
 from peer.rpc.errors import user_error
 from peer.rpc.host import Host
@@ -40,6 +39,7 @@ from peer.web.write_locations import check_share_path
 from trimaran.errors import ConflictError, ErrorDocument, NotFoundError, TrimaranError
 from trimaran.formatting import format_names
 from trimaran.reports import DownloadResult, Progress
+from trimaran.tasks import cancel_and_wait
 from trimaran.values import parse_shared_name
 
 WAITING_MAX: Final = 100  # Jobs per share, including the running one.

@@ -30,8 +30,6 @@ from typing import Any, Final
 import msgspec
 
 from cluster.api import types as t
-from cluster.api.network.backoff import backoff_seconds
-from cluster.api.tasks import AsyncCallback, wait_for_event
 from peer.rpc import offline
 from peer.rpc.admin import accounts, daemon, groups, members, rollback, tracker_offers
 from peer.rpc.host import Host
@@ -41,7 +39,9 @@ from peer.supervision.stacks import idle
 from peer.web.documents import DocumentStore
 from state_machine.schema.names import is_key_user
 from trimaran.errors import DeniedError, ErrorDocument, NotFoundError, TrimaranError
+from trimaran.network.backoff import backoff_seconds
 from trimaran.reports import Change, SharedFile, Trackers
+from trimaran.tasks import AsyncCallback, wait_for_event
 
 STATUS_SECONDS: Final = 2.0  # The polling interval for the cluster status, short enough to follow a failover.
 RETRY_SECONDS: Final = 0.5

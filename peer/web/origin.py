@@ -20,9 +20,9 @@ from typing import Final
 
 from aiohttp import web
 
-from cluster.api.network.server_log import server_log
 from peer.web.connections import LimitedSite
 from trimaran.errors import ConflictError
+from trimaran.network.server_log import server_log
 
 _DARWIN_OF_MACOS_26: Final = 25
 _EPHEMERAL_ATTEMPTS: Final = 10  # The port that the OS picks for IPv4 may be in use for IPv6.

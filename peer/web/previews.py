@@ -23,7 +23,6 @@ from typing import Final
 from aiohttp import web
 from msgspec import Struct
 
-from cluster.api.tasks import cancel_and_wait
 from peer.public_links.ranges import content_range, requested_range
 from peer.rpc.errors import user_error
 from peer.rpc.host import Host
@@ -32,6 +31,7 @@ from peer.web import browsing
 from peer.web.site import HEADERS, PREVIEWS
 from trimaran.errors import ErrorDocument, NotFoundError, TrimaranError, UnavailableError, usage_error
 from trimaran.reports import Entry
+from trimaran.tasks import cancel_and_wait
 
 GRANTS_MAX: Final = 64
 UNUSED_SECONDS_MAX: Final = 600.0

@@ -26,7 +26,6 @@ import msgspec
 import orjson
 from aiohttp import web
 
-from cluster.api.tasks import AsyncCallback, cancel_and_wait
 from peer.rpc.errors import user_error
 from peer.rpc.folders import default_parent
 from peer.rpc.host import Host
@@ -45,6 +44,7 @@ from peer.web.site import HEADERS, PREVIEWS, bearer_token, create_app, json_body
 from peer.web.transfers import poll_synced_folders, poll_transfers
 from peer.web.write_locations import check_directory
 from trimaran.hints import command_line
+from trimaran.tasks import AsyncCallback, cancel_and_wait
 
 PORT_FIRST: Final = 7080
 PORTS: Final = 20  # The number of preferred ports, starting at PORT_FIRST.

@@ -19,11 +19,11 @@ from typing import Final
 
 import msgspec
 
-from cluster.api.tasks import AsyncCallback
 from peer.rpc.host import Host
 from peer.rpc.shares import files, sync, working_copies
 from peer.rpc.shares.range_reads import read_bytes_per_second
 from peer.web.documents import DocumentStore
+from trimaran.tasks import AsyncCallback
 
 TRANSFERS_SECONDS: Final = 1.0
 SYNCED_SECONDS: Final = 2.0

@@ -6,8 +6,8 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 
-from cluster.api.network.addresses import host_and_port
-from cluster.api.tasks import TaskSet, cancel_and_wait
+from trimaran.network.addresses import host_and_port
+from trimaran.tasks import TaskSet, cancel_and_wait
 
 
 class ForgetfulProxy:

@@ -17,7 +17,6 @@ from cluster.api import certificates
 from cluster.api import types as t
 from cluster.api.invite_links import hash_secret, new_secret
 from cluster.api.logins import hash_access_key
-from cluster.api.network.addresses import host_and_port
 from cluster.client.client import TrackerClient
 from cluster.client.errors import ApiProblem
 from peer.swarm.messages import ListsBody, PagesBody
@@ -29,6 +28,7 @@ from testkit.peers.piece_requester import WHOLE_PIECE, Member
 from testkit.peers.processes import PASSWORD
 from testkit.peers.web_ui import with_loopback_ip
 from trimaran.errors import TrimaranError
+from trimaran.network.addresses import host_and_port
 
 # Returns whether the access works now, or None if the response is "try again later".
 Probe = Callable[[], Awaitable[bool | None]]

@@ -11,12 +11,12 @@ from unittest.mock import Mock
 
 import pytest
 
-from cluster.api.tasks import cancel_and_wait, finish_even_if_cancelled, wait_for_event
 from peer.storage.threads import FileThreads, OnRead
 from peer.supervision.stacks import idle
 from peer.supervision.supervisor import Supervisor
 from peer.supervision.watchdog import STALLED_SAMPLES, Watchdog
 from testkit.waiting import until
+from trimaran.tasks import cancel_and_wait, finish_even_if_cancelled, wait_for_event
 
 
 @pytest.fixture

@@ -134,8 +134,8 @@ def _run(arguments: list[str]) -> int:
     injected = {"program": app} if "program" in unparsed else {}
     result = function(*bound.args, **bound.kwargs, **injected)
     if inspect.iscoroutine(result):
-        from cluster.api.network import event_loop  # noqa: PLC0415
         from peer.daemon.log import log_to_home  # noqa: PLC0415
+        from trimaran.network import event_loop  # noqa: PLC0415
 
         log_to_home(common.home_folder if common is not None else selected_home(words))
         result = event_loop.run(result)  # Ctrl-C cancels the command, so that it can clean up.

@@ -17,12 +17,12 @@ from typing import Annotated, Any, Final
 import msgspec
 from cyclopts import Parameter
 
-from cluster.api.safe_logs import redact_secrets
 from trimaran import __version__
 from trimaran.client import Client
 from trimaran.errors import TrimaranError, usage_error
 from trimaran.formatting import format_size, printable
 from trimaran.home import BACKGROUND_LOG, DAEMON_LOG, expand_path, lock_holder, tracker_folder
+from trimaran.safe_logs import redact_secrets
 from trimaran.settings import load_home_options
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.output import Output

@@ -12,11 +12,11 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
 
-from cluster.api.network.ports import free_port
 from cluster.node.local_cluster import RAFT_PORT_OFFSET, LocalCluster, prepare
 from trimaran.client import Client
 from trimaran.daemon.lifecycle import start_daemon, stop_daemon, wait_for_exit
 from trimaran.errors import TrimaranError, UnavailableError
+from trimaran.network.ports import free_port
 from trimaran.reports import DownloadResult, OnProgress, Progress, StartResult, Trackers
 from trimaran.settings import HomeOptions
 from trimaran_cli.client import CommandClient

@@ -17,7 +17,6 @@ import msgspec
 from cluster.api import problems as kinds
 from cluster.api import types as t
 from cluster.api.certificates import NODE_URI, OPERATOR_URI
-from cluster.api.network.acceptor import unmap_ipv4
 from cluster.http.handlers import handler
 from cluster.http.pagination import paginate
 from cluster.service.authority import Operator
@@ -29,6 +28,7 @@ from state_machine.commands import FinishOperatorAction, PutOperator, RecordOper
 from state_machine.rules.operators import is_active_operator
 from state_machine.schema.invites import invite_id
 from trimaran.hints import command_line
+from trimaran.network.acceptor import unmap_ipv4
 from trimaran.structs import convert_struct
 
 log = logging.getLogger("cluster.operators")

@@ -15,7 +15,6 @@ from cluster.api import certificates
 from cluster.api import problems as kinds
 from cluster.api import types as t
 from cluster.api.invite_links import ca_pin_from_pem, hash_secret
-from cluster.api.network.acceptor import unmap_ipv4
 from cluster.http.endpoints.users import new_device, registration_caller
 from cluster.http.handlers import handler
 from cluster.service.auth.user_names import checked_skeletons
@@ -31,6 +30,7 @@ from state_machine.commands import (
 )
 from state_machine.errors import Error, RuleError
 from state_machine.schema.invites import InvitedNode, TrackerGrant
+from trimaran.network.acceptor import unmap_ipv4
 
 
 @handler

@@ -16,7 +16,6 @@ from aiohttp import web
 
 from cluster.api import problems as kinds
 from cluster.api import types as t
-from cluster.api.network.abort import abort
 from cluster.api.positions import POSITION_COMMENT
 from cluster.http.handlers import handler
 from cluster.service.problems import ProblemError
@@ -25,6 +24,7 @@ from cluster.service.request import Request
 from cluster.service.service import Service
 from cluster.service.watch.history import HistoryGoneError
 from cluster.service.watch.hub import normalize_prefix
+from trimaran.network.abort import abort
 
 PREFIXES_MAX: Final = 256
 _HEARTBEAT_SECONDS_MAX: Final = 10.0  # Only a write detects that a client has disappeared.

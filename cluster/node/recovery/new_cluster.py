@@ -21,7 +21,6 @@ from typing import Any, TypeAlias
 
 from cluster.api.certificates import CertificateError, key_fingerprint, load_certificate, parse_certificate
 from cluster.api.snapshot_file import SnapshotDescription
-from cluster.api.wall_clock import unix_ms
 from cluster.client.client import TrackerClient
 from cluster.consensus import ConsensusStartError, NodeInfo
 from cluster.node.certificates.authority import ClusterAuthority, load_cluster_authority
@@ -39,6 +38,7 @@ from state_machine.limits import TOKEN_LIFETIME_SECONDS_MAX
 from state_machine.recovery import begin_new_cluster, replace_operators_of_nodes
 from state_machine.state.rows import Operator
 from trimaran.hints import command_line
+from trimaran.wall_clock import unix_ms
 
 # Receives the loaded state before anything is written. It may revoke access in it, or raise an error to abort.
 Review: TypeAlias = Callable[[SavedState], None]

@@ -11,8 +11,8 @@ import struct
 
 import msgspec
 
-from cluster.api.decoding import DECODE_ERRORS
 from cluster.raft.messages import Message
+from trimaran.decoding import DECODE_ERRORS
 
 FRAME_BYTES_MAX = 8 * 1024 * 1024
 GREETING_BYTES_MAX = 4096

@@ -20,8 +20,6 @@ from dataclasses import dataclass
 from typing import Any, Protocol
 
 from cluster.api.certificates import key_fingerprint, remote_certificate
-from cluster.api.network.abort import abort
-from cluster.api.network.tls_buffers import use_large_tls_buffer
 from cluster.consensus import NodeInfo
 from cluster.raft.messages import Message
 from cluster.raft.transport.codec import (
@@ -36,6 +34,8 @@ from cluster.raft.transport.codec import (
     decode_message,
     encode,
 )
+from trimaran.network.abort import abort
+from trimaran.network.tls_buffers import use_large_tls_buffer
 
 _WRITE_BYTES = 256 * 1024
 

@@ -21,13 +21,13 @@ import traceback
 from contextlib import suppress
 from functools import partial
 
-from cluster.api.network.acceptor import Acceptor, client_network, until_readable
-from cluster.api.network.handshakes import connect_accepted
 from cluster.consensus import AddressTakenError, NodeInfo
 from cluster.raft.messages import Message
 from cluster.raft.transport.codec import PROTOCOL, FrameError, Hello, Welcome, encode
 from cluster.raft.transport.connection import Connection, TransportLimits, connect, prepare
 from cluster.raft.transport.interface import ConnectionEvents
+from trimaran.network.acceptor import Acceptor, client_network, until_readable
+from trimaran.network.handshakes import connect_accepted
 
 log = logging.getLogger("cluster.raft.transport")
 

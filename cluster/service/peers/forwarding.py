@@ -20,12 +20,12 @@ from functools import partial
 from typing import Final
 
 from cluster.api import types as t
-from cluster.api.network.addresses import host_and_port
-from cluster.api.network.dialing import closed_on_error, open_directly, race, receive_exactly
-from cluster.api.network.resolver import CachingResolver
 from cluster.api.signatures import signer_of
 from cluster.consensus import Consensus, NodeInfo
 from cluster.service.authority import Authority
+from trimaran.network.addresses import host_and_port
+from trimaran.network.dialing import closed_on_error, open_directly, race, receive_exactly
+from trimaran.network.resolver import CachingResolver
 
 QUERY: Final = re.compile(rb"TRIMARAN-FIND ([0-9a-z]{32,52})\n")
 _NONCE_BYTES: Final = 16

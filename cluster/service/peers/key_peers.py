@@ -12,7 +12,6 @@ from dataclasses import dataclass
 from typing import Final
 
 from cluster.api import problems as kinds
-from cluster.api.batching import batched
 from cluster.api.logins import LoginClaims
 from cluster.service.cleanup import Write
 from cluster.service.peers.leases import EXPIRED_PER_COMMAND_MAX
@@ -21,6 +20,7 @@ from cluster.service.settings import ServiceSettings
 from state_machine.commands import AnyCommand, ExpirePeers, PutKeyPeer, RemoveKeyPeers
 from state_machine.machine import StateMachine
 from state_machine.rules.devices.access_keys import eviction_candidates, is_due_for_deletion
+from trimaran.batching import batched
 
 PEER_DELETION_SECONDS: Final = 30.0  # The interval between rounds that delete offline peers.
 _DELETIONS_PER_COMMAND_MAX: Final = 256

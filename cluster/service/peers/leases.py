@@ -19,8 +19,8 @@ from typing import Final
 
 from msgspec import Struct
 
-from cluster.api.batching import batched
 from state_machine.commands import ExpirePeers, RenewPeers
+from trimaran.batching import batched
 
 PEERS_PER_COMMAND_MAX: Final = 8_192
 # Smaller than a renewal batch, because an expiry also updates the peer's row.

@@ -33,12 +33,12 @@ from typing import Final, TypeAlias
 
 from cluster.api import problems as kinds
 from cluster.api import types as t
-from cluster.api.network.acceptor import ConnectionSlots, client_network, unmap_ipv4, until_readable
-from cluster.api.network.dialing import closed_on_error
-from cluster.api.tasks import TaskSet
 from cluster.service.peers.forwarding import QUERY, Forwarding
 from cluster.service.problems import ProblemError
 from cluster.service.settings import ServiceSettings
+from trimaran.network.acceptor import ConnectionSlots, client_network, unmap_ipv4, until_readable
+from trimaran.network.dialing import closed_on_error
+from trimaran.tasks import TaskSet
 
 GREETING_SECONDS: Final = 3.0  # The timeout for the ClientHello or ticket on a new connection.
 CONNECT_BACK_SECONDS: Final = 5.0  # The timeout for the target peer to connect back.

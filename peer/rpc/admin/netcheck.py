@@ -6,8 +6,6 @@ import asyncio
 from typing import Final
 
 from cluster.api import types as t
-from cluster.api.network.addresses import is_private_url
-from cluster.api.network.own_addresses import local_ip_addresses
 from cluster.client.diagnosis import describe_failure
 from peer.errors import translated_errors
 from peer.home.home import load_cluster
@@ -20,6 +18,8 @@ from trimaran.errors import NotFoundError
 from trimaran.formatting import format_names
 from trimaran.hints import command_line
 from trimaran.home import has_tracker
+from trimaran.network.addresses import is_private_url
+from trimaran.network.own_addresses import local_ip_addresses
 from trimaran.reports import NetworkCheck, NetworkStep
 
 STEP_SECONDS: Final = 5.0

@@ -13,7 +13,6 @@ from pathlib import Path
 from typing import Final
 
 from cluster.api import types as t
-from cluster.api.tasks import cancel_and_wait, finish_in_thread
 from peer.download.download import Download
 from peer.download.errors import share_label
 from peer.rpc import offline
@@ -25,6 +24,7 @@ from trimaran import reports as r
 from trimaran.errors import ConflictError, NotFoundError, UnavailableError
 from trimaran.hints import command_line
 from trimaran.rpc.cache import Cache
+from trimaran.tasks import cancel_and_wait, finish_in_thread
 from trimaran.version_cache import BUILDING, FILES, STAGING, StoredVersion, VersionCache
 
 PROGRESS_SECONDS: Final = 0.5

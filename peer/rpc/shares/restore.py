@@ -17,7 +17,6 @@ from typing import Final
 from msgspec.structs import replace
 
 from cluster.api import types as t
-from cluster.api.tasks import finish_in_thread
 from peer.download.download import Download
 from peer.download.errors import share_label
 from peer.errors import translated_errors
@@ -49,6 +48,7 @@ from trimaran.formatting import format_names
 from trimaran.hints import command_line
 from trimaran.rpc.files import Files
 from trimaran.structs import convert_struct
+from trimaran.tasks import finish_in_thread
 from trimaran.values import parse_path_in_group, parse_shared_name, split_version
 
 POLL_SECONDS: Final = 0.2

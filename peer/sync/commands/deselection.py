@@ -7,7 +7,6 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
-from cluster.api.tasks import finish_in_thread
 from peer.home.records import FolderConfig
 from peer.storage.atomic import Tree
 from peer.storage.index import ContentScope, TrashRow
@@ -22,6 +21,7 @@ from peer.sync.scan.scanner import Scanner
 from peer.sync.state import metadata, transitions
 from peer.sync.state.copies import LiveCopy
 from trimaran.errors import ConflictError
+from trimaran.tasks import finish_in_thread
 
 
 @dataclass(eq=False)

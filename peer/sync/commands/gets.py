@@ -18,7 +18,6 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from cluster.api import types as t
-from cluster.api.tasks import TaskSet, finish_even_if_cancelled
 from cluster.client.errors import TrackerError
 from peer.download.downloads import Downloads
 from peer.download.errors import share_label
@@ -41,6 +40,7 @@ from peer.tracker.agent import TrackerAgent
 from trimaran.errors import TrimaranError, UnavailableError
 from trimaran.ownership import resolve_trusted_links
 from trimaran.reports import DownloadOptions, DownloadResult, OnProgress, Progress, State, SyncState
+from trimaran.tasks import TaskSet, finish_even_if_cancelled
 
 PROGRESS_SECONDS: Final = 0.2  # Between reports while a download is young. The interval grows with its age.
 PROGRESS_SECONDS_MAX: Final = 0.5

@@ -18,7 +18,6 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from cluster.api.tasks import finish_even_if_cancelled
 from peer.errors import path_as_utf8, require_valid_name, translated_errors
 from peer.home.records import GetRequest, GroupKey, ShareRequest
 from peer.sharing.offers import Offers
@@ -34,6 +33,7 @@ from trimaran.errors import ConflictError, NotFoundError, TrimaranError, Unavail
 from trimaran.hints import command_line, shell_line
 from trimaran.ownership import resolve_trusted_links
 from trimaran.reports import OnProgress, ShareResult
+from trimaran.tasks import finish_even_if_cancelled
 
 
 @dataclass(eq=False)

@@ -14,10 +14,10 @@ from pathlib import Path
 from typing import Final
 
 from cluster.api import types as t
-from cluster.api.tasks import KeyedLocks, finish_in_thread
 from peer.home.home import Home
 from peer.home.records import FolderConfig, WorkingCopy
 from peer.sync.exec_hooks import hook_process
+from trimaran.tasks import KeyedLocks, finish_in_thread
 
 _POLL_SECONDS_MIN: Final = 0.02
 _POLL_SECONDS_MAX: Final = 0.5

@@ -9,8 +9,6 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
-from cluster.api.batching import batched
-from cluster.api.tasks import TaskSet
 from peer.home.records import WorkingCopy
 from peer.manifest import Manifest
 from peer.storage.eviction import ENTRIES_MAX
@@ -18,6 +16,8 @@ from peer.storage.history import BATCH_FILES, History
 from peer.storage.index import Row, RowChanges, disk_bytes
 from peer.storage.store import Store
 from peer.storage.threads import Author, FileThreads, OnRead
+from trimaran.batching import batched
+from trimaran.tasks import TaskSet
 
 FOREGROUND_BYTES_MAX: Final = 64 << 20  # A publish waits for this much, and for one batch of files at most.
 SMALL_SHARE_BYTES_MAX: Final = FOREGROUND_BYTES_MAX

@@ -8,7 +8,6 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from cluster.api.device import device_name
-from cluster.api.tasks import finish_in_thread
 from peer.download.downloads import Downloads
 from peer.home.records import FolderConfig, PendingPublish, WorkingCopy
 from peer.manifest import BusyPath, Manifest
@@ -30,6 +29,7 @@ from peer.sync.state import transitions
 from peer.sync.state.copies import LiveCopy, WorkingCopies
 from peer.tracker.group_view import position_of
 from state_machine.schema.lineage import Lineage, next_lineage
+from trimaran.tasks import finish_in_thread
 
 
 @dataclass(eq=False)

@@ -12,7 +12,6 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cluster.api.tasks import cancel_and_wait
 from peer.home.records import WorkingCopy
 from peer.manifest import BusyPath, Kind, Manifest, ManifestError
 from peer.paths import outermost_paths
@@ -28,6 +27,7 @@ from peer.sync.publish.capture import Capturer
 from peer.sync.state.copies import LiveCopy
 from trimaran.errors import ConflictError, DeniedError, UsageError
 from trimaran.reports import Progress, State
+from trimaran.tasks import cancel_and_wait
 
 _CORES: Final = os.cpu_count() or 1
 PROGRESS_SECONDS: Final = 0.25

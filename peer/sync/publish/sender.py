@@ -15,7 +15,6 @@ from typing import Final
 from msgspec.structs import replace
 
 from cluster.api import types as t
-from cluster.api.tasks import finish_even_if_cancelled, finish_in_thread
 from cluster.client.errors import TrackerError
 from cluster.client.idempotency import new_idempotency_key
 from peer.errors import is_transient
@@ -40,6 +39,7 @@ from peer.sync.state.relocation import advance_marker
 from peer.tracker.agent import TrackerAgent
 from state_machine import limits
 from trimaran.errors import TrimaranError
+from trimaran.tasks import finish_even_if_cancelled, finish_in_thread
 
 # Operating systems write changed files to the disk within about half a minute. Younger files need an fsync.
 UNSYNCED_SECONDS: Final = 120.0

@@ -13,7 +13,6 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cluster.api.tasks import finish_even_if_cancelled
 from peer.download.downloads import Downloads
 from peer.errors import is_transient, translated_errors
 from peer.home.records import FolderConfig, PendingPublish, Selection, ShareRequest, WorkingCopy
@@ -39,6 +38,7 @@ from peer.tracker.agent import TrackerAgent
 from state_machine.schema.lineage import next_lineage
 from trimaran.errors import ConflictError, ErrorDocument, TrimaranError, UnavailableError
 from trimaran.reports import ShareResult
+from trimaran.tasks import finish_even_if_cancelled
 
 IGNORED_NAMED_MAX: Final = 100
 

@@ -15,7 +15,6 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from cluster.api.tasks import KeyedLocks, finish_in_thread
 from peer.download.download import Download
 from peer.download.space import DiskSpace
 from peer.storage.atomic import reflink, remove_tree
@@ -25,6 +24,7 @@ from peer.sync.exec_hooks.hooks import Hooks
 from peer.sync.receive.job import UpdateJob, Work
 from trimaran.errors import ConflictError
 from trimaran.reports import State
+from trimaran.tasks import KeyedLocks, finish_in_thread
 
 # After these errors, the same version is not tried again until the daemon restarts or the folder is added
 # again.

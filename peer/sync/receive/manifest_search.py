@@ -10,8 +10,6 @@ from itertools import count
 from typing import Final
 
 from cluster.api import types as t
-from cluster.api.network.backoff import backoff_seconds
-from cluster.api.tasks import KeyedLocks, TaskSet, wait_for_event
 from peer.download.downloads import Downloads
 from peer.download.errors import UNUSABLE_MANIFEST_CODES
 from peer.sharing.fetcher import HEDGE_SECONDS, RETRY_SECONDS_MIN, FetchRequest
@@ -21,7 +19,9 @@ from peer.sync.state.copies import LiveCopy, WorkingCopies
 from peer.tracker.agent import TrackerAgent
 from peer.tracker.group_view import position_of
 from trimaran.errors import TrimaranError
+from trimaran.network.backoff import backoff_seconds
 from trimaran.reports import SyncState
+from trimaran.tasks import KeyedLocks, TaskSet, wait_for_event
 
 SEARCHES_PER_COPY_MAX: Final = 64
 REQUESTS_PER_AUTHOR_MAX: Final = 13  # A prime, so that evenly spaced version ids use all the locks.

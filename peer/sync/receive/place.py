@@ -11,7 +11,6 @@ from dataclasses import dataclass, field
 from itertools import islice
 from typing import Final
 
-from cluster.api.tasks import KeyedLocks, finish_even_if_cancelled
 from peer.download.errors import stalled
 from peer.download.space import DiskSpace, unfinished_bytes
 from peer.home.records import PathIssue, PendingSwitch, Selection
@@ -36,6 +35,7 @@ from peer.sync.state.copies import WorkingCopies
 from peer.sync.state.relocation import advance_marker
 from peer.tracker.agent import TrackerAgent
 from trimaran.errors import ConflictError, TrimaranError
+from trimaran.tasks import KeyedLocks, finish_even_if_cancelled
 
 PLANS_MAX: Final = 4  # The most plans that one step applies, if the local files keep changing.
 # These paths are skipped on purpose. Any other issue leaves the update incomplete, so that it is retried.

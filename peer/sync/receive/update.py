@@ -16,7 +16,6 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from cluster.api.tasks import finish_in_thread
 from peer.download.download import Download
 from peer.download.downloads import Downloads
 from peer.download.errors import ShortageError
@@ -37,6 +36,7 @@ from peer.sync.scan.scanner import Scanner
 from peer.sync.state import metadata, transitions
 from peer.sync.state.copies import LiveCopy, WorkingCopies
 from trimaran.errors import ConflictError, TrimaranError
+from trimaran.tasks import finish_in_thread
 
 # The errors which suggest that a disk was unmounted or disconnected.
 _DISK_AWAY: Final = (errno.ENOENT, errno.ENOTDIR, errno.EIO, errno.ESTALE, errno.ENOTCONN, errno.ENODEV)

@@ -18,7 +18,6 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
-from cluster.api.tasks import AsyncCallback, finish_in_thread, wait_for_event
 from peer.home.records import FolderConfig, WorkingCopy
 from peer.paths import outermost_paths, parent_of
 from peer.settings import Timings
@@ -36,6 +35,7 @@ from peer.sync.state import transitions
 from peer.sync.state.copies import LiveCopy, WorkingCopies
 from peer.sync.state.local_state import Observation
 from peer.sync.state.relocation import check_marker
+from trimaran.tasks import AsyncCallback, finish_in_thread, wait_for_event
 
 PAUSE_SECONDS_MAX: Final = 3600.0
 COPIES_PER_JOB: Final = 100  # Handing a job to a thread costs more than scanning a small working copy.

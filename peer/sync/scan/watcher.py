@@ -19,8 +19,6 @@ from typing import Final, NamedTuple, TypeAlias
 
 from watchfiles import Change, awatch
 
-from cluster.api.network.backoff import backoff_seconds
-from cluster.api.tasks import cancel_and_wait, finish_even_if_cancelled, wait_for_event
 from peer.home.records import FolderConfig, WorkingCopy
 from peer.paths import covering_path, is_internal_name, parent_of
 from peer.settings import Timings
@@ -32,6 +30,8 @@ from peer.supervision.supervisor import Supervisor
 from peer.supervision.watchdog import ALL_FOLDERS
 from peer.sync.scan.scanner import Scanner
 from peer.sync.state.copies import WorkingCopies
+from trimaran.network.backoff import backoff_seconds
+from trimaran.tasks import cancel_and_wait, finish_even_if_cancelled, wait_for_event
 
 log = logging.getLogger("trimaran.peer.sync")
 logging.getLogger("watchfiles").setLevel(logging.WARNING)

@@ -24,7 +24,6 @@ from typing import Any, Concatenate, ParamSpec, TypeAlias
 from msgspec.structs import replace
 
 from cluster.api import types as t
-from cluster.api.tasks import KeyedLocks, TaskSet, finish_in_thread
 from peer.download.download import Download
 from peer.download.downloads import Downloads
 from peer.home.records import FolderConfig, GetRequest, GroupKey, PathIssue, ShareRequest, WorkingCopy
@@ -44,6 +43,7 @@ from peer.tracker.agent import TrackerAgent
 from peer.tracker.group_view import GroupView, GroupViews, Position
 from trimaran.errors import ConflictError, TrimaranError
 from trimaran.reports import OnProgress
+from trimaran.tasks import KeyedLocks, TaskSet, finish_in_thread
 
 log = logging.getLogger("trimaran.peer.sync")
 

@@ -16,7 +16,6 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from cluster.api import types as t
-from cluster.api.tasks import TaskSet
 from peer.home.records import FolderConfig, PathIssue
 from peer.home.state_db import StateDatabase
 from peer.paths import METADATA_FOLDER, base_name, conflict_original_path, is_housekeeping, is_utf8
@@ -35,6 +34,7 @@ from peer.sync.status.transfers import known_state
 from peer.tracker.agent import TrackerAgent
 from trimaran.hints import command_line
 from trimaran.reports import OPTION_FLAGS, Conflict, SkippedShare, SyncFolder, SyncState
+from trimaran.tasks import TaskSet
 
 PATHS_MAX: Final = 100  # The maximum number of unpublished or missing paths in the report of a folder.
 NAME_TAKEN: Final = Status(SyncState.BLOCKED, "target-exists", "another file has this name")

@@ -25,8 +25,6 @@ import msgspec
 from msgspec import Struct
 
 from cluster.api import types as t
-from cluster.api.network.backoff import backoff_seconds
-from cluster.api.tasks import wait_for_event
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError, Unavailable
 from peer.errors import is_rejection
@@ -36,6 +34,8 @@ from peer.settings import Timings
 from state_machine import limits
 from state_machine.schema.sync_reports import SyncNote, SyncReport, SyncSpan, SyncStatus, notes_bytes
 from trimaran.formatting import printable
+from trimaran.network.backoff import backoff_seconds
+from trimaran.tasks import wait_for_event
 
 log = logging.getLogger("trimaran.peer.sync")
 

@@ -11,7 +11,6 @@ from typing import Final
 from msgspec import Struct
 
 from cluster.api import types as t
-from cluster.api.tasks import wait_for_event
 from peer.home.records import FolderConfig, GroupKey
 from peer.supervision.supervisor import Supervisor
 from peer.sync.exec_hooks.hooks import Hooks
@@ -25,6 +24,7 @@ from peer.tracker.agent import TrackerAgent
 from peer.tracker.group_view import GroupView
 from state_machine.schema.sync_reports import SyncStatus
 from trimaran.reports import SyncState
+from trimaran.tasks import wait_for_event
 
 # The loop pauses this many times as long as it worked, which bounds its CPU use in very large groups.
 PAUSE_FACTOR: Final = 5

@@ -12,7 +12,6 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from cluster.api import types as t
-from cluster.api.tasks import KeyedLocks
 from peer.home.records import FolderConfig, GroupKey
 from peer.paths import METADATA_FOLDER
 from peer.sync.scan.scanner import Scanner
@@ -21,6 +20,7 @@ from peer.sync.state.copies import LiveCopy, WorkingCopies
 from peer.sync.state.local_state import LocalState
 from peer.tracker.agent import TrackerAgent
 from peer.tracker.group_view import GroupView
+from trimaran.tasks import KeyedLocks
 
 
 @dataclass(eq=False)

@@ -11,7 +11,6 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from cluster.api.durable_files import sync_open_folder
-from cluster.api.tasks import finish_even_if_cancelled, finish_in_thread
 from peer.home.records import WorkingCopy
 from peer.paths import conflict_copy_paths, conflict_label
 from peer.storage import sqlite_files
@@ -29,6 +28,7 @@ from peer.sync.state import folder_settings, transitions
 from peer.sync.state.copies import LiveCopy, WorkingCopies
 from peer.sync.state.metadata import is_disk_unavailable
 from trimaran.errors import ConflictError, TrimaranError
+from trimaran.tasks import finish_even_if_cancelled, finish_in_thread
 
 log = logging.getLogger("trimaran.peer.sync")
 

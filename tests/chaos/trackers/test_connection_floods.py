@@ -10,12 +10,12 @@ from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 
 from chaos_tests.trackers.tracker_cluster import PROGRAM
-from cluster.api.network.descriptors import raise_descriptor_limit
-from cluster.api.network.http_connection import MEMORY_BYTES_PER_CONNECTION
 from testkit.logins import log_in, make_login
 from testkit.peers.processes import PASSWORD
 from testkit.trackers.processes import Trackers
 from testkit.waiting import until
+from trimaran.network.descriptors import raise_descriptor_limit
+from trimaran.network.http_connection import MEMORY_BYTES_PER_CONNECTION
 
 MEMORY_BYTES = 512 << 20
 CONNECTIONS = 400  # More than fit into `MEMORY_BYTES`.

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from cluster.api.invite_links import InviteLink, LinkError, new_secret, parse_invite_link
-from cluster.api.safe_logs import redact_secrets
+from trimaran.safe_logs import redact_secrets
 
 SECRET, PIN = "BF73RF26jDIfkZalT4mCWg", "KDgWbom4clMjfQJExtHFFg"
 WHERE = "MTkyLjE2OC4xLjIwOjcwMDA"

@@ -8,7 +8,7 @@ import aiohttp
 from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
-from cluster.api.network.lifo_connector import LifoConnector, tracker_dialer
+from trimaran.network.lifo_connector import LifoConnector, tracker_dialer
 
 
 async def test_spare_connections_stay_idle() -> None:

@@ -15,15 +15,15 @@ from pathlib import Path
 import aiohttp
 import pytest
 
-from cluster.api.network.acceptor import HandshakeRateLimiter
-from cluster.api.network.handshakes import WORKERS
-from cluster.api.tasks import cancel_and_wait
 from cluster.http.server import LimitedSite, connections_max
 from state_machine.commands import PublishVersion
 from testkit.logins import make_login, peer_id, peer_of
 from testkit.tls import login_tls, tracker_tls
 from testkit.trackers.in_memory import PASSWORD, Trackers, running
 from testkit.waiting import until
+from trimaran.network.acceptor import HandshakeRateLimiter
+from trimaran.network.handshakes import WORKERS
+from trimaran.tasks import cancel_and_wait
 
 
 @contextmanager
@@ -195,7 +195,7 @@ async def test_handshakes_are_limited_however_many_networks_connect(
 ) -> None:
     """One IPv6 site has 65,536 networks."""
     limiter = HandshakeRateLimiter(200)
-    monkeypatch.setattr("cluster.api.network.acceptor._ROUND_SECONDS", 3600)  # The window never ends.
+    monkeypatch.setattr("trimaran.network.acceptor._ROUND_SECONDS", 3600)  # The window never ends.
     opened, caller = socket.socketpair()
     with opened, caller:
         flood = [f"network {number}" for number in range(networks) for _ in range(1000 // networks)]

@@ -14,11 +14,11 @@ import pytest
 
 from cluster.api import types as t
 from cluster.api.certificates import tracker_context
-from cluster.api.network.addresses import host_and_port
 from state_machine.commands import PublishVersion
 from testkit.logins import log_in, make_login
 from testkit.trackers.in_memory import PASSWORD
 from testkit.trackers.processes import Trackers
+from trimaran.network.addresses import host_and_port
 
 FILES = 1000
 MIB = 1 << 20

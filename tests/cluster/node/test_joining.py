@@ -16,7 +16,6 @@ from cluster.api import certificates as certs
 from cluster.api import types as t
 from cluster.api.certificate_authority import NODE_DAYS, PEER_DAYS, utc_now
 from cluster.api.invite_links import InviteLink, hash_secret, new_secret, parse_invite_link
-from cluster.api.tasks import cancel_and_wait
 from cluster.client.client import TrackerClient
 from cluster.client.errors import ApiProblem
 from cluster.consensus import (
@@ -43,6 +42,7 @@ from testkit.network.ports import free_ports
 from testkit.tls import ca_file
 from testkit.trackers.in_memory import running
 from testkit.waiting import until
+from trimaran.tasks import cancel_and_wait
 
 
 class Members:

@@ -27,7 +27,7 @@ for state in ("down", "down", "up", "down", "Bearer " + "x" * 20):
 """
 STARVED = """
 import asyncio, logging, os, resource, socket
-from cluster.api.network.acceptor import Acceptor
+from trimaran.network.acceptor import Acceptor
 from cluster.node.process import configure_log
 
 accepted = []

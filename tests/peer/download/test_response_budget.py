@@ -12,7 +12,6 @@ import msgspec
 import pytest
 from aiohttp import web
 
-from cluster.api.tasks import cancel_and_wait
 from peer.chunks import blake3_digest
 from peer.compression import compress
 from peer.manifest import FORMAT, FileEntry, Manifest
@@ -23,6 +22,7 @@ from testkit.peers.devices import Devices
 from testkit.peers.fake_seeder import FakeSeeder, fake_seeder
 from testkit.peers.manifests import Forged, Shared
 from testkit.waiting import until
+from trimaran.tasks import cancel_and_wait
 
 SHARES = 7
 BUDGET_BYTES = 100 << 20

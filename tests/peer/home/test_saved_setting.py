@@ -5,10 +5,10 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from cluster.api.tasks import cancel_and_wait
 from peer.home.saved_setting import SavedSetting
 from peer.home.state_db import StateDatabase
 from testkit.waiting import until
+from trimaran.tasks import cancel_and_wait
 
 
 async def test_a_value_is_saved_although_its_autosave_was_cancelled(tmp_path: Path) -> None:

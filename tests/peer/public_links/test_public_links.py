@@ -24,7 +24,6 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 from yarl import URL
 
 from cluster.api.durable_files import write_durably
-from cluster.api.tasks import cancel_and_wait
 from cluster.api.types import FileView
 from peer.manifest import Manifest
 from peer.public_links.links import PublicLinks
@@ -38,6 +37,7 @@ from testkit.waiting import HANG_SECONDS, eventually, until
 from trimaran.errors import Exit, TrimaranError
 from trimaran.formatting import format_size, format_time
 from trimaran.reports import PublicLinkInfo
+from trimaran.tasks import cancel_and_wait
 
 NAME = "schön & <b>gut<b> 100%.bin"
 LOOPBACK = PublicLinkAddress(listen="127.0.0.1:0")

@@ -15,7 +15,6 @@ import msgspec
 import pytest
 
 from cluster.api import certificates
-from cluster.api.tasks import cancel_and_wait
 from peer.send_links.keys import SendLinkKeys
 from peer.send_links.link import SendLink, parse_send_link
 from peer.send_links.trackers import GROUP, SendLinkTrackers
@@ -25,6 +24,7 @@ from testkit.files import write
 from testkit.peers.devices import Devices
 from testkit.waiting import until
 from trimaran.reports import SendResult
+from trimaran.tasks import cancel_and_wait
 
 
 async def new_peer(link: SendLink, folder: Path) -> tuple[str, ssl.SSLContext, str]:

@@ -8,13 +8,13 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from cluster.api.tasks import cancel_and_wait
 from peer.send_links.link import parse_send_link
 from peer.session.send_link import LinkSession
 from testkit.files import write
 from testkit.peers.devices import Device, Devices
 from testkit.waiting import until
 from trimaran.reports import DownloadOptions, SendResult
+from trimaran.tasks import cancel_and_wait
 
 
 async def send(device: Device, path: Path, exclude: tuple[str, ...] = ()) -> str:

@@ -7,12 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from cluster.api.tasks import cancel_and_wait
 from testkit.files import write
 from testkit.peers.devices import Devices
 from testkit.waiting import until
 from trimaran.errors import TrimaranError
 from trimaran.reports import DownloadOptions, SendResult
+from trimaran.tasks import cancel_and_wait
 
 
 @pytest.mark.parametrize("name", [".ssh", "LaunchAgents", "bin"])

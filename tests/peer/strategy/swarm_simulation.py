@@ -24,7 +24,6 @@ from functools import partial
 
 import msgspec
 
-from cluster.api.network.acceptor import ConnectionSlots
 from cluster.api.types import SWARM_SAMPLE_PEERS
 from peer.bitfield import full_mask, without
 from peer.download.peer_discovery import SAMPLE_SECONDS, SAMPLE_SECONDS_MAX
@@ -44,6 +43,7 @@ from peer.swarm.have_batching import LATER_SECONDS, URGENT_SECONDS, urgent_peers
 from peer.swarm.peer_exchange import PeerExchange
 from peer.swarm.swarm import Swarm as SwarmState
 from state_machine.rules.devices.swarm_events import FEW_PEERS_MAX
+from trimaran.network.acceptor import ConnectionSlots
 
 ADDRESSES = ("x",)
 HANDSHAKES_MAX = listener.CONNECTIONS_MAX // 8  # as `LimitedServer` divides its slots

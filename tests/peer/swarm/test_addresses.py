@@ -8,13 +8,13 @@ from pathlib import Path
 
 import pytest
 
-from cluster.api.network.addresses import HELLO_PATH, host_and_port, is_loopback_url
 from peer.swarm.client import PeerClient, Request
 from peer.swarm.dialer import Dialer, Endpoint
 from testkit.logins import peer_id, peer_key
 from testkit.peers.devices import Devices
 from testkit.tls import peer_server_tls
 from testkit.waiting import until
+from trimaran.network.addresses import HELLO_PATH, host_and_port, is_loopback_url
 
 
 def test_a_host_name_that_only_starts_like_a_loopback_address_is_not_one() -> None:

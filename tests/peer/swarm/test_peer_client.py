@@ -12,7 +12,6 @@ from contextlib import suppress
 
 import pytest
 
-from cluster.api.tasks import cancel_and_wait
 from peer.strategy.bandwidth import RateLimiter
 from peer.strategy.events import Failure
 from peer.swarm.client import FetchError, PeerClient, Request, Response
@@ -21,6 +20,7 @@ from testkit.logins import peer_key
 from testkit.network.forgetful_proxy import forgetful_proxy
 from testkit.tls import peer_client_tls, peer_server_tls
 from testkit.waiting import HANG_SECONDS, until
+from trimaran.tasks import cancel_and_wait
 
 BODY = os.urandom(300_000)
 

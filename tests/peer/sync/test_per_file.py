@@ -15,7 +15,6 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from cluster.api.tasks import finish_even_if_cancelled
 from cluster.client.client import TrackerClient
 from cluster.client.errors import UnknownOutcome
 from peer.chunks import chunk_file
@@ -31,6 +30,7 @@ from testkit.peers.devices import Device, Devices, fails, fast
 from testkit.trackers.in_memory import reachable, unreachable
 from testkit.waiting import until
 from trimaran.reports import State, SyncState
+from trimaran.tasks import finish_even_if_cancelled
 
 MIB = 1 << 20
 # At this rate, the video takes longer than any wait in a test.

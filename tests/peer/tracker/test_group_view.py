@@ -11,7 +11,6 @@ import pytest
 from test_tracker_agent import SettingsInMemory, agent_of
 
 from cluster.api import types as t
-from cluster.api.tasks import TaskSet
 from cluster.client.client import TrackerClient
 from cluster.client.errors import ApiProblem, Unavailable
 from peer.home.records import GroupKey
@@ -23,6 +22,7 @@ from state_machine.state.state import State
 from testkit.tls import ca_file
 from testkit.trackers.in_memory import running
 from testkit.waiting import until
+from trimaran.tasks import TaskSet
 
 
 def version(name: str, content: int, **fields: Any) -> c.PublishVersion:

@@ -8,9 +8,9 @@ from collections.abc import AsyncIterator
 from unittest.mock import Mock
 
 from cluster.api import types as t
-from cluster.api.tasks import cancel_and_wait
 from peer.tracker.relay_client import RelayClient
 from testkit.waiting import until
+from trimaran.tasks import cancel_and_wait
 
 TICKETS = 500
 

@@ -10,7 +10,6 @@ import msgspec
 import pytest
 
 from cluster.api import types as t
-from cluster.api.tasks import cancel_and_wait
 from peer.rpc.admin import members
 from peer.rpc.admin import redundancy as redundancy_report
 from peer.rpc.host import Host
@@ -24,6 +23,7 @@ from testkit.trackers.in_memory import unreachable
 from testkit.waiting import until
 from trimaran import reports as r
 from trimaran.reports import Change
+from trimaran.tasks import cancel_and_wait
 
 
 def button(within: Any, name: str) -> Any:

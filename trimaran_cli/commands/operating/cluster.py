@@ -15,7 +15,6 @@ from typing import Annotated, Literal
 import msgspec
 from cyclopts import App, Parameter
 
-from cluster.api.network.addresses import is_private_url
 from cluster.client import ca_rotation
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError, Unavailable
@@ -31,6 +30,7 @@ from trimaran.formatting import format_parameters, format_time
 from trimaran.hints import command_line
 from trimaran.home import has_tracker
 from trimaran.key_directories import make_key_directory
+from trimaran.network.addresses import is_private_url
 from trimaran_cli.commands.common.arguments import BasePort, GroupName, OperatorFolder, Yes
 from trimaran_cli.commands.common.prompts import ask_text, confirm
 from trimaran_cli.commands.start import suggest_autostart

@@ -10,7 +10,6 @@ from typing import Annotated, Any
 from cyclopts import Parameter
 
 from cluster.api.durable_files import write_durably
-from cluster.api.wall_clock import unix_ms
 from cluster.node.config import parse_config
 from cluster.node.data_folder import DataFolder
 from cluster.node.recovery import new_cluster
@@ -26,6 +25,7 @@ from trimaran.formatting import format_time
 from trimaran.hints import command_line
 from trimaran.home import expand_path, has_tracker, saved_ca_path, tracker_folder
 from trimaran.ownership import reject_foreign_owner
+from trimaran.wall_clock import unix_ms
 from trimaran_cli.commands.common.arguments import DataDir, NodeHttp, NodeRaft, Yes
 from trimaran_cli.commands.common.prompts import confirm
 from trimaran_cli.common_options import DEFAULTS, CommonOptions

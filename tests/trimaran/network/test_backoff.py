@@ -7,7 +7,7 @@ import random
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cluster.api.network.backoff import backoff_seconds
+from trimaran.network.backoff import backoff_seconds
 
 
 def test_delay_doubles_up_to_the_maximum() -> None:

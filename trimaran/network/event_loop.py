@@ -25,8 +25,8 @@ from selectors import EVENT_READ, EVENT_WRITE, SelectorKey
 from typing import Any, Final, TypeVar
 from weakref import WeakKeyDictionary, WeakValueDictionary
 
-from cluster.api.network.acceptor import client_network
-from cluster.api.network.time_slices import SLICE_SECONDS, slice_seconds
+from trimaran.network.acceptor import client_network
+from trimaran.network.time_slices import SLICE_SECONDS, slice_seconds
 
 T = TypeVar("T")
 

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from cluster.api.network import tls_buffers
 from cluster.node.certificates.authority import ClusterAuthority
 from testkit.trackers.node_credentials import Credentials
+from trimaran.network import tls_buffers
 
 
 @pytest.mark.parametrize("is_large", [False, True])

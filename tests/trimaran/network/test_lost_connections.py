@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from asyncio import sslproto
 
-from cluster.api.network.abort import abort
+from trimaran.network.abort import abort
 
 
 def test_aborting_a_lost_tls_connection_does_not_raise() -> None:

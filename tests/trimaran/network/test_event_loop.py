@@ -12,8 +12,8 @@ from contextlib import ExitStack
 
 import pytest
 
-from cluster.api.network.event_loop import GC_READ_SECONDS_MIN, FairEventLoop
-from cluster.api.network.time_slices import SLICE_SECONDS
+from trimaran.network.event_loop import GC_READ_SECONDS_MIN, FairEventLoop
+from trimaran.network.time_slices import SLICE_SECONDS
 
 FLOOD_ADDRESS = "127.0.0.1"
 FLOOD_CONNECTIONS = 20

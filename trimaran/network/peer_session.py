@@ -8,9 +8,9 @@ import aiohttp
 from aiohttp.client_proto import ResponseHandler
 from aiohttp.connector import Connection
 
-from cluster.api.network.abort import abort
-from cluster.api.network.dialing import open_peer_socket
-from cluster.api.network.lifo_connector import Dial, Handshake, LifoConnector
+from trimaran.network.abort import abort
+from trimaran.network.dialing import open_peer_socket
+from trimaran.network.lifo_connector import Dial, Handshake, LifoConnector
 
 
 def peer_session(connector: LifoConnector | None = None, **options: Any) -> aiohttp.ClientSession:

@@ -20,7 +20,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from ipaddress import IPv4Address, IPv4Interface
 from typing import TYPE_CHECKING, Any, Final, cast
 
-from cluster.api.network.own_addresses import HOSTS_MAX, is_in_local_subnet, private_interfaces
+from trimaran.network.own_addresses import HOSTS_MAX, is_in_local_subnet, private_interfaces
 
 if TYPE_CHECKING:
     from zeroconf.asyncio import AsyncZeroconf

@@ -6,7 +6,7 @@ import socket
 
 from aiohttp import web
 
-from cluster.api.network.acceptor import Acceptor
+from trimaran.network.acceptor import Acceptor
 
 
 class AcceptorSite(web.BaseSite):

@@ -10,10 +10,10 @@ from typing import Any
 import pytest
 from aiohttp import web
 
-from cluster.api.network.time_slices import SLICE_SECONDS, TimeSlices
 from cluster.http import dispatcher
 from testkit.trackers.in_memory import running
 from testkit.waiting import until
+from trimaran.network.time_slices import SLICE_SECONDS, TimeSlices
 
 
 class Loop:

@@ -18,8 +18,8 @@ import traceback
 from collections.abc import Awaitable, Callable
 from typing import Final, Generic, TypeVar
 
-from cluster.api.network.handshakes import connect_accepted
-from cluster.api.tasks import AsyncCallback, TaskSet, cancel_and_wait
+from trimaran.network.handshakes import connect_accepted
+from trimaran.tasks import AsyncCallback, TaskSet, cancel_and_wait
 
 T = TypeVar("T")
 Receive = Callable[[socket.socket, str], Awaitable[None]]

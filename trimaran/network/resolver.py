@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Final, TypeAlias
 
-from cluster.api.network.addresses import is_ip_address
+from trimaran.network.addresses import is_ip_address
 
 # Returns the IP addresses of a host, of which there is at least one. Raises `OSError`.
 Resolver: TypeAlias = Callable[[str], Awaitable[list[str]]]

@@ -11,7 +11,7 @@ from python_socks import ProxyConnectionError, ProxyError, ProxyType
 from python_socks.async_.asyncio import Proxy
 from yarl import URL
 
-from cluster.api.network.addresses import is_loopback
+from trimaran.network.addresses import is_loopback
 
 _SCHEMES: Final = {"http": "http", "socks5": "socks5", "socks5h": "socks5"}
 _SOCKS_PORT: Final = 1080

@@ -10,9 +10,9 @@ from contextlib import contextmanager
 from functools import partial
 from typing import Any, Final, TypeVar
 
-from cluster.api.network.addresses import is_private
-from cluster.api.network.proxy import ProxyFailedError, describe_proxy, open_tunnel, proxy_for, uses_proxy
-from cluster.api.network.resolver import Resolver, resolve_untrusted
+from trimaran.network.addresses import is_private
+from trimaran.network.proxy import ProxyFailedError, describe_proxy, open_tunnel, proxy_for, uses_proxy
+from trimaran.network.resolver import Resolver, resolve_untrusted
 
 T = TypeVar("T")
 

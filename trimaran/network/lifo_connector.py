@@ -14,9 +14,9 @@ import aiohttp
 from aiohttp.client_proto import ResponseHandler
 from aiohttp.connector import Connection
 
-from cluster.api.network.abort import abort, keep_abortable
-from cluster.api.network.dialing import open_socket
-from cluster.api.network.resolver import CachingResolver
+from trimaran.network.abort import abort, keep_abortable
+from trimaran.network.dialing import open_socket
+from trimaran.network.resolver import CachingResolver
 
 # Performs a request's TLS handshake on a connected socket, which it takes over. Raises `OSError`.
 Handshake: TypeAlias = Callable[[socket.socket], Awaitable[ResponseHandler]]

@@ -12,7 +12,7 @@ from typing import Final, cast
 from aiohttp import EMPTY_PAYLOAD, StreamReader, web
 from aiohttp.http import HttpProcessingError, RawRequestMessage
 
-from cluster.api.network.abort import abort, keep_abortable
+from trimaran.network.abort import abort, keep_abortable
 
 # The limit for the parsed requests in the queue, and separately for the head that is still arriving.
 PENDING_BYTES_MAX: Final = 64 << 10

@@ -14,11 +14,11 @@ from pathlib import Path
 import pytest
 from aiohttp import StreamReader, web
 
-from cluster.api.network.http_connection import BoundedConnection, abort_connection
-from cluster.api.network.server_log import server_log
 from cluster.node.certificates.authority import ClusterAuthority
 from testkit.trackers.node_credentials import Credentials
 from testkit.waiting import until
+from trimaran.network.http_connection import BoundedConnection, abort_connection
+from trimaran.network.server_log import server_log
 
 Client = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 

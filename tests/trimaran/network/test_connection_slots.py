@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from cluster.api.network.acceptor import ConnectionSlots, client_network
+from trimaran.network.acceptor import ConnectionSlots, client_network
 
 
 def test_owner_with_most_connections_loses_its_oldest() -> None:

@@ -17,7 +17,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Final
 from weakref import ReferenceType, WeakKeyDictionary, ref
 
-from cluster.api.network.tls_buffers import use_shared_tls_buffer
+from trimaran.network.tls_buffers import use_shared_tls_buffer
 
 # Each network always gets the same worker, so that slow handshakes delay only a part of the other clients.
 WORKERS: Final = 8

@@ -12,9 +12,9 @@ import aiohttp
 import pytest
 
 from cluster.api import certificates
-from cluster.api.network.peer_session import peer_session
-from cluster.api.network.resolver import resolve_untrusted
 from peer.send_links.keys import SendLinkKeys
+from trimaran.network.peer_session import peer_session
+from trimaran.network.resolver import resolve_untrusted
 
 
 async def test_a_connection_ends_even_if_the_peer_ignores_the_tls_shutdown(tmp_path: Path) -> None:

@@ -7,9 +7,9 @@ import socket
 
 import pytest
 
-from cluster.api.network.dialing import open_peer_socket, open_socket, race
-from cluster.api.network.proxy import ProxyFailedError, proxy_for
 from testkit.waiting import until
+from trimaran.network.dialing import open_peer_socket, open_socket, race
+from trimaran.network.proxy import ProxyFailedError, proxy_for
 
 
 async def test_a_failure_starts_the_next_attempt_at_once() -> None:
