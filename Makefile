@@ -33,6 +33,8 @@ demo: setup ## Share a file locally while the Raft leader is killed. FILE=path u
 lint: setup ## Run ruff, mypy --strict and import-linter.
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
+	! grep -rnE --include='*.py' --exclude-dir=system 'dir_fd=|os\.O_|st_blocks|add_signal_handler|pass_fds|"/(proc|sys|dev)/' \
+		state_machine cluster peer trimaran trimaran_cli  # Only trimaran.system may use these.
 	$(BIN)/mypy
 	$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin -p state_machine -p cluster -p peer -p trimaran -p trimaran_cli
 	$(BIN)/lint-imports

@@ -15,9 +15,9 @@ from pathlib import Path
 from typing import Final
 from weakref import WeakValueDictionary
 
-from cluster.api.durable_files import write_durably
 from peer.manifest import Manifest, ManifestError, Page, Root
 from peer.manifest_pages import LaterFormatError, ManifestMismatchError
+from trimaran.system.durable_files import write_durably
 
 PAGE_SUFFIX: Final = ".page"
 # Matches a hash in a file name. A home may be an existing folder, in which files without a hash belong to the user.

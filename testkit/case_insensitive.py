@@ -10,13 +10,13 @@ from typing import Any
 
 import pytest
 
-from peer.storage import atomic
-from peer.storage.atomic import DirEntryRef
+from trimaran.system import entries
+from trimaran.system.entries import DirEntryRef
 
 
 def ignore_case(monkeypatch: pytest.MonkeyPatch, root: Path) -> None:
     """Make this process ignore the case of paths below `root`, and of all names relative to an open directory."""
-    listdir, rename = os.listdir, atomic._rename
+    listdir, rename = os.listdir, entries._rename
 
     def listed(folder: int | str, name: str) -> str:
         with suppress(OSError):
@@ -46,5 +46,5 @@ def ignore_case(monkeypatch: pytest.MonkeyPatch, root: Path) -> None:
     for name in ("stat", "lstat", "open", "access", "mkdir", "rmdir", "listdir", "scandir"):
         monkeypatch.setattr(os, name, resolving(getattr(os, name)))
     monkeypatch.setattr(
-        atomic, "_rename", lambda old, new, flags: rename(resolve_entry(old), resolve_entry(new), flags)
+        entries, "_rename", lambda old, new, flags: rename(resolve_entry(old), resolve_entry(new), flags)
     )

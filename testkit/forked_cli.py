@@ -28,9 +28,9 @@ from typing import Any, BinaryIO
 
 from testkit.fork_server import FORK_SERVER
 from testkit.forked_trackers import fork_trackers
-from trimaran.child_processes import child_options
 from trimaran.daemon import lifecycle
 from trimaran.daemon.lifecycle import _launch
+from trimaran.system.child_processes import child_options
 
 INSTALLED = bool(os.environ.get("TRIMARAN_INSTALLED") or os.environ.get("TRIMARAN_FULL"))
 _CLI = "trimaran_cli.cli.main"
@@ -201,7 +201,7 @@ class _ForkedProcess(subprocess.Popen[Any]):
 
 def launch_from_fork_server(options: bytes, log: BinaryIO, environment: Mapping[str, str] | None) -> bytes:
     """Replace `trimaran.daemon.lifecycle._launch` for a client that runs in the test process."""
-    program = _Program("peer.daemon.on_demand", (), child_options(environment)["env"], Path("/"), "")
+    program = _Program("testkit.detached_daemon", (), child_options(environment)["env"], Path("/"), "")
     pipe = subprocess.PIPE
     output: bytes = _ForkedProcess(program, [], stdin=pipe, stdout=pipe, stderr=log).communicate(options)[0]
     return output
@@ -213,7 +213,7 @@ def _run_tracker(arguments: Sequence[str], environment: Mapping[str, str], strea
 
 def _fork_daemon(options: bytes, log: BinaryIO, environment: Mapping[str, str] | None) -> bytes:
     """Replace `trimaran.daemon.lifecycle._launch` with a fork, which avoids starting a new interpreter."""
-    from peer.daemon.on_demand import main
+    from testkit.detached_daemon import main
 
     reading, writing = os.pipe()
     if child := os.fork():

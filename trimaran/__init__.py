@@ -36,7 +36,8 @@ __all__ = [
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from trimaran import errors, reports
-    from trimaran.client import Client, cached_path, connect, get, ls, open, share, timeout
+    from trimaran.client import Client, cached_path, connect, get, ls, open, share
+    from trimaran.daemon.deadline import timeout
     from trimaran.errors import TrimaranError
 else:
 

@@ -4,6 +4,7 @@ import os
 from pathlib import Path
 
 from trimaran.errors import usage_error
+from trimaran.system.files import open_for_update
 
 
 def make_key_directory(path: Path) -> None:
@@ -22,7 +23,7 @@ def make_key_directory(path: Path) -> None:
         )
     path.mkdir(mode=0o700, parents=True, exist_ok=True)
     # Concurrent callers write the same bytes. In a shared directory, another user may have planted a link.
-    with open(os.open(ignore_file, os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW, 0o600), "wb") as file:
+    with open(open_for_update(ignore_file, follows_links=False), "wb") as file:
         file.write(b"# Created by Trimaran. This directory contains secrets.\n*\n")
 
 

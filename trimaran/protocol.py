@@ -13,13 +13,10 @@ asks it to `EXIT`, and starts its own daemon. A daemon never gives way to an ear
 
 from __future__ import annotations
 
-import contextlib
 import functools
 import os
 import struct
-import tempfile
 import zlib
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Final
 
@@ -34,7 +31,6 @@ EXIT: Final = "exit"
 LENGTH: Final = struct.Struct(">I")
 MESSAGE_BYTES_MAX: Final = 256 << 20
 WAITING_SECONDS: Final = 2.5  # The interval between `Waiting` messages.
-_PATH_BYTES_MAX: Final = 100  # Linux limits a socket's path to 107 bytes, and macOS to 103.
 
 
 class Call(Struct, frozen=True):
@@ -105,16 +101,3 @@ def daemon_stopped_error() -> TrimaranError:
         outcome="indefinite",
         hint="Progress is kept. Run the same command again to continue.",
     )
-
-
-@contextlib.contextmanager
-def short_path(path: Path) -> Iterator[str]:
-    """Yield a path to the socket that fits the kernel's length limit, through a temporary symbolic link if necessary."""
-    if len(os.fsencode(path)) <= _PATH_BYTES_MAX:
-        yield str(path)
-        return
-    # $TMPDIR is avoided, because its path may be too long as well.
-    with tempfile.TemporaryDirectory(prefix="trimaran-", dir="/tmp") as folder:
-        link = Path(folder, "home")
-        link.symlink_to(path.parent.absolute())
-        yield str(link / path.name)

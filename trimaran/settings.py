@@ -23,7 +23,7 @@ from msgspec import Struct
 
 from trimaran.errors import TrimaranError, usage_error
 from trimaran.home import CONFIG_FILE, HOME_FORMAT, expand_path, home_folder, saved_ca_path
-from trimaran.ownership import reject_foreign_home, reject_foreign_owner
+from trimaran.system.ownership import reject_foreign_home, reject_foreign_owner
 from trimaran.values import (
     parse_address,
     parse_boolean,

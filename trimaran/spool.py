@@ -8,17 +8,17 @@ block.
 from __future__ import annotations
 
 import errno
-import fcntl
-import os
 import re
 import secrets
 from contextlib import suppress
-from functools import partial
 from pathlib import Path
 from typing import BinaryIO, Final, Self
 
 from trimaran.errors import NoSpaceError, TrimaranError, usage_error
 from trimaran.reports import OnProgress, Progress, State
+from trimaran.system import locks
+from trimaran.system.durable_files import sync_all, sync_folder
+from trimaran.system.files import create_file
 
 BLOCK_BYTES: Final = 1 << 20
 INPUT_DISCARDED: Final = "Nothing of the input is kept or shared."
@@ -37,10 +37,10 @@ class Spool:
         _delete_abandoned(folder)
         while True:
             self.path = folder / f".{secrets.token_hex(8)}.spool"
-            self._file = open(self.path, "xb", opener=partial(os.open, mode=mode))  # noqa: SIM115 - closed by `close`
+            self._file = create_file(self.path, mode)
             # Where locks are unsupported, the cleanup cannot lock or delete it either.
             with suppress(OSError):
-                fcntl.flock(self._file, fcntl.LOCK_EX)
+                locks.lock(self._file.fileno())
             if self.path.exists():  # Another process may have deleted the file before it was locked.
                 return
             self._file.close()
@@ -95,14 +95,12 @@ class Spool:
 
         Return the path.
         """
-        os.fsync(self._file.fileno())
+        sync_all(self._file.fileno())
         target = self.path.with_name(_marked(name, f"new {secrets.token_hex(4)}"))
         target.touch(exist_ok=False)  # This fails rather than replace an existing file.
         self.path.replace(target)
-        folder = os.open(target.parent, os.O_RDONLY)
-        with suppress(OSError):  # Not all file systems can sync a directory.
-            os.fsync(folder)
-        os.close(folder)
+        with suppress(OSError):  # The file has its name already, so the caller must learn it.
+            sync_folder(target.parent)
         return target
 
 
@@ -136,5 +134,5 @@ def _delete_abandoned(folder: Path) -> None:
     for path in folder.glob(".*.spool"):
         if _NAME.fullmatch(path.name) and path.is_file():
             with suppress(OSError), path.open("rb") as file:
-                fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+                locks.lock(file.fileno(), is_shared=True, waits=False)
                 path.unlink()

@@ -12,7 +12,6 @@ what to install.
 from __future__ import annotations
 
 import logging
-import os
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
@@ -22,6 +21,7 @@ from typing import Final, TypeAlias
 from trimaran import version
 from trimaran.errors import UsageError
 from trimaran.releases import is_later, release_of
+from trimaran.system.files import create_file
 
 log = logging.getLogger("trimaran.migrations")
 
@@ -92,8 +92,8 @@ class StoredFormat:
         if is_later(version.__version__, self._release(directory)):
             # The file only improves messages, so a full or read-only disk must not stop the start.
             with suppress(OSError):
-                file.unlink(missing_ok=True)  # With O_EXCL, no planted symbolic link is followed.
-                with open(os.open(file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as stream:
+                file.unlink(missing_ok=True)  # A new file cannot be a planted symbolic link.
+                with create_file(file) as stream:
                     stream.write(f"{version.__version__}\n".encode())
 
     def _release(self, directory: Path) -> str:

@@ -12,7 +12,6 @@ its last use. The lock makes checking that time and removing the version atomic.
 
 from __future__ import annotations
 
-import fcntl
 import hashlib
 import os
 import shutil
@@ -29,6 +28,7 @@ import msgspec
 from msgspec import Struct
 
 from trimaran.reports import CachedVersion
+from trimaran.system import locks
 
 PROTECTED_SECONDS: Final = 86_400  # A version is never evicted this soon after a use.
 CACHE_DIRECTORY: Final = "version-cache"
@@ -110,7 +110,7 @@ class VersionCache:
     def use(self, directory: Path) -> StoredVersion | None:
         """Mark a version as used, and return it. None if it is not cached, or if a file is missing or has another size."""
         # The cache may be missing, or read-only as in a container image. Images do not preserve times either.
-        with suppress(OSError), self._locked(fcntl.LOCK_SH):
+        with suppress(OSError), self._locked(is_shared=True):
             os.utime(directory)
         with suppress(FileNotFoundError, msgspec.DecodeError):
             version, root = _load(directory), str(directory / FILES)
@@ -125,7 +125,7 @@ class VersionCache:
         marker = directory / WITHDRAWN
         if marker.exists() == is_withdrawn:
             return
-        with suppress(FileNotFoundError), self._locked(fcntl.LOCK_EX):
+        with suppress(FileNotFoundError), self._locked():
             used_at = directory.stat().st_mtime
             if is_withdrawn:
                 marker.touch()
@@ -170,7 +170,7 @@ class VersionCache:
 
     def _retire(self, directory: Path, unused_seconds: float | None) -> bool:
         """Rename a directory for deletion, unless it was used within `unused_seconds`. Return whether it is gone."""
-        with suppress(FileNotFoundError), self._locked(fcntl.LOCK_EX):
+        with suppress(FileNotFoundError), self._locked():
             if unused_seconds is not None and time.time() - directory.stat().st_mtime < unused_seconds:
                 return False
             directory.rename(directory.with_name(f"retired-{uuid.uuid4().hex}"))
@@ -181,9 +181,9 @@ class VersionCache:
             remove_read_only(directory)
 
     @contextmanager
-    def _locked(self, operation: int) -> Iterator[None]:
+    def _locked(self, *, is_shared: bool = False) -> Iterator[None]:
         with (self._root / "lock").open("a+b") as lock:
-            fcntl.flock(lock, operation)
+            locks.lock(lock.fileno(), is_shared=is_shared)
             yield
 
 

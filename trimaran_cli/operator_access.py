@@ -18,7 +18,6 @@ from pathlib import Path
 from typing import Any
 
 from cluster.api import certificates
-from cluster.api.durable_files import write_durably
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
 from cluster.node.config import load_config
@@ -31,6 +30,7 @@ from trimaran.errors import DeniedError, usage_error
 from trimaran.formatting import format_time
 from trimaran.hints import command_line
 from trimaran.home import has_tracker, tracker_folder
+from trimaran.system.durable_files import write_durably
 
 from .common_options import CommonOptions, login_name
 

@@ -7,6 +7,8 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager
 from typing import Any
 
+from trimaran.system.processes import HANGUP_SIGNALS
+
 
 @contextmanager
 def signal_handlers(handlers: Mapping[signal.Signals, Callable[..., Any]]) -> Iterator[None]:
@@ -30,8 +32,9 @@ def treat_signals_as_ctrl_c() -> None:
     # A script starts background commands with SIGINT ignored, but `kill -INT` must still stop them.
     signal.signal(signal.SIGINT, signal.default_int_handler)
     signal.signal(signal.SIGTERM, interrupt)
-    if signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:  # Respect `nohup`.
-        signal.signal(signal.SIGHUP, interrupt)
+    for number in HANGUP_SIGNALS:
+        if signal.getsignal(number) is not signal.SIG_IGN:  # Respect `nohup`.
+            signal.signal(number, interrupt)
 
 
 def while_typing() -> AbstractContextManager[None]:

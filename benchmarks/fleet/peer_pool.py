@@ -20,8 +20,8 @@ from benchmarks.fleet.simulated_peer import SimulatedPeer, count_received_traffi
 from cluster.node.process import raised_gc_thresholds
 from peer.home.records import ShareKey
 from peer.settings import PeerSettings
-from trimaran.network.descriptors import raise_descriptor_limit
 from trimaran.network.tls_buffers import use_small_tls_buffers
+from trimaran.system.resource_limits import raise_descriptor_limit
 
 PEERS_PER_PROCESS = 500  # More peers get another process, up to one process per core.
 # Concurrent sign-ins per process. With more, the TLS handshakes would delay each other until they time out.

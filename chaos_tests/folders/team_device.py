@@ -8,10 +8,10 @@ from typing import Final
 
 import trimaran
 from chaos_tests.folders.campaign import contents
-from peer.storage.atomic import Tree, exchange, rename_new
 from testkit.peers.processes import Peer
 from testkit.trackers.processes import Trackers
 from trimaran.reports import SyncFolder, SyncState
+from trimaran.system.entries import Tree, exchange, rename_new
 
 GROUP: Final = "crew"
 # Runs the CLI with a short settle time, so that versions are published between the edits of a day.

@@ -19,8 +19,8 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from peer.paths import is_internal_name
-from peer.storage import atomic
 from peer.sync.scan import watcher
+from trimaran.system import entries
 
 from .loop import Process, current_process, patch
 
@@ -173,7 +173,7 @@ def install() -> None:
     _intercept(os, "open", lambda _path, flags, *_: flags & os.O_EXCL)
     _intercept(io, "open", lambda _path, mode="r", *_: "r" not in mode)
     _intercept(os, "scandir")
-    _intercept(atomic, "_rename")  # It calls the C library directly.
+    _intercept(entries, "_rename")  # It calls the C library directly.
     patch(sqlite3, connect=partial(sqlite3.connect, factory=_Database))
     patch(shutil, disk_usage=_disk_usage)
     patch(watcher, awatch=_watch)

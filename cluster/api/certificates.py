@@ -21,7 +21,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.asymmetric.types import PublicKeyTypes
 from cryptography.x509.oid import NameOID
 
-from cluster.api.durable_files import write_durably
+from trimaran.system.durable_files import write_durably
 
 CA_NAME = "Trimaran cluster "  # The prefix of a cluster CA's common name. The cluster id follows.
 NODE_URI = "trimaran:node:"

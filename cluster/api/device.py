@@ -2,22 +2,17 @@
 
 from __future__ import annotations
 
-import contextlib
 import hashlib
 import os
 import re
 import socket
-import subprocess
-import sys
-from functools import cache
-from pathlib import Path
 from typing import Final
 
 from state_machine.limits import DEVICE_NAME_CHARS_MAX
 from state_machine.schema.names import name_error
+from trimaran.system.machine import system_id
 
 VARIABLE: Final = "TRIMARAN_MACHINE"
-_ID_FILES: Final = (Path("/etc/machine-id"), Path("/var/lib/dbus/machine-id"))
 
 
 def machine_id() -> str:
@@ -26,7 +21,7 @@ def machine_id() -> str:
     `TRIMARAN_MACHINE` overrides the system's machine id. The system id is confidential (see machine-id(5)),
     so only a hash of it is returned. Clones of a disk image have the same id and count as one machine.
     """
-    source = os.environ.get(VARIABLE) or _system_id()
+    source = os.environ.get(VARIABLE) or system_id()
     return hashlib.sha256(b"trimaran machine " + os.fsencode(source)).hexdigest()[:32]
 
 
@@ -35,18 +30,3 @@ def device_name() -> str:
     raw_name = os.environ.get(VARIABLE) or socket.gethostname().partition(".")[0]
     name = re.sub(r"[^\w.]+", "-", raw_name).strip("-")[:DEVICE_NAME_CHARS_MAX]
     return "device" if name_error(name, "name") else name
-
-
-@cache
-def _system_id() -> str:
-    for path in _ID_FILES:
-        with contextlib.suppress(OSError):
-            if text := path.read_text(errors="replace").strip():
-                return text
-    if sys.platform == "darwin":
-        with contextlib.suppress(OSError, subprocess.SubprocessError):
-            command = ["/usr/sbin/ioreg", "-rd1", "-c", "IOPlatformExpertDevice"]
-            listing = subprocess.run(command, capture_output=True, text=True, check=True).stdout  # noqa: S603
-            if found := re.search(r'"IOPlatformUUID" = "([^"]+)"', listing):
-                return found[1]
-    return socket.gethostname()

@@ -35,8 +35,8 @@ from cluster.api.certificate_authority import (
     root_certificate,
 )
 from cluster.api.certificates import CertificateError
-from cluster.api.durable_files import write_durably
 from trimaran.structs import FrozenStruct
+from trimaran.system.durable_files import write_durably
 
 _LOGIN_URI: Final = "trimaran:login:"
 _CERTIFICATE_BYTES_MAX: Final = 2_048

@@ -20,8 +20,8 @@ from typing import Any, Self, cast
 from cryptography import x509
 
 from cluster.api import certificates
-from cluster.api.durable_files import write_durably
 from cluster.api.logins import Login
+from trimaran.system.durable_files import write_durably
 
 log = logging.getLogger("trimaran.client")
 

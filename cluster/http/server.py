@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import resource
 import socket
 import ssl
 from functools import partial
@@ -22,7 +21,6 @@ from typing import Any, Final
 from aiohttp import web
 
 from cluster.api.logins import LoginClaims
-from cluster.api.memory_limit import memory_limit_bytes
 from cluster.http.dispatcher import Dispatcher
 from cluster.service.rate_limits import SLICE_BYTES
 from cluster.service.request import Request
@@ -42,6 +40,8 @@ from trimaran.network.http_connection import (
 )
 from trimaran.network.server_log import server_log
 from trimaran.network.site import AcceptorSite
+from trimaran.system.resource_limits import descriptor_limit, memory_limit_bytes
+from trimaran.system.sockets import limit_unacknowledged_time
 
 log = logging.getLogger("cluster.http")
 
@@ -73,9 +73,7 @@ def make_runner(service: Service) -> web.ServerRunner:
 def connections_max(settings: ServiceSettings) -> int:
     """Return the connection limit: the configured maximum, or less if memory or file descriptors require it."""
     limit = min(settings.connections_max, memory_limit_bytes() // MEMORY_BYTES_PER_CONNECTION)
-    descriptors, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if descriptors == resource.RLIM_INFINITY:
-        return limit
+    descriptors = descriptor_limit()
     return min(limit, max(descriptors - _RESERVED_DESCRIPTORS, descriptors // 4))
 
 
@@ -103,9 +101,7 @@ class LimitedSite(AcceptorSite):
         self._unread_timeout_ms = round(settings.unread_seconds * 1000)
 
     async def _receive(self, client: socket.socket, address: str) -> None:
-        # This option makes the kernel close the connection if the client stops reading.
-        if hasattr(socket, "TCP_USER_TIMEOUT"):
-            client.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, self._unread_timeout_ms)
+        limit_unacknowledged_time(client, self._unread_timeout_ms)
         if await self._relay.receive(client, address):
             return
         wait_for_turn = partial(self._pace.wait_for_turn, client, client_network(address))

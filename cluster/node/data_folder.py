@@ -38,13 +38,13 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from cluster.api.durable_files import write_durably
 from cluster.consensus import NodeInfo
 from cluster.node.errors import ConfigError
 from state_machine.commands import ClaimTracker
 from trimaran.hints import command_line
 from trimaran.stored_format import MigrationSteps, StoredFormat
 from trimaran.structs import FrozenStruct
+from trimaran.system.durable_files import write_durably
 
 
 class DataFolder:

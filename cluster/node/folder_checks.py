@@ -21,11 +21,11 @@ from typing import Final
 
 from cluster.api import certificates
 from cluster.api.certificates import CertificateError
-from cluster.api.durable_files import sync_data
 from cluster.node.certificates.authority import ClusterAuthority
 from cluster.node.data_folder import DataFolder
 from trimaran.formatting import format_count, format_size, format_time
 from trimaran.hints import command_line, shell_line
+from trimaran.system.durable_files import sync_data
 
 _LOG_BYTES: Final = 64 << 20  # The least space that is assumed for the Raft log.
 _SYNCS: Final = 5  # The number of fsync samples.

@@ -23,7 +23,6 @@ from cluster.api import certificates, signatures
 from cluster.api import types as t
 from cluster.api.certificate_authority import PeerAuthority
 from cluster.api.certificates import CertificateError, SSLInfo
-from cluster.api.durable_files import write_durably
 from cluster.api.invite_links import ca_pin_from_pem
 from cluster.consensus import Consensus, MembershipError, NodeInfo
 from cluster.node.certificates import authority as tls
@@ -35,6 +34,7 @@ from cluster.service.problems import ProblemError
 from state_machine.commands import RevokeInvite
 from state_machine.schema.invites import InvitedNode, TrackerGrant
 from trimaran.hints import command_line
+from trimaran.system.durable_files import write_durably
 
 if TYPE_CHECKING:
     from cluster.service.service import Service

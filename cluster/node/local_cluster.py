@@ -20,15 +20,15 @@ from pathlib import Path
 
 import orjson
 
-from cluster.api.durable_files import write_durably
 from cluster.client.client import TrackerClient
 from cluster.node.config import PREFIX, NodeConfig, load_config, parse_config
 from cluster.node.data_folder import DataFolder
 from cluster.node.errors import ConfigError, NodeConflictError, NodeError
 from cluster.node.init import create_cluster
 from cluster.node.process import EXIT_CONFLICT, RunningNode
-from trimaran.child_processes import child_options, module_command
 from trimaran.key_directories import make_key_directory
+from trimaran.system.child_processes import child_options, module_command
+from trimaran.system.durable_files import write_durably
 from trimaran.tasks import cancel_and_wait
 
 HOST = "127.0.0.1"

@@ -27,7 +27,6 @@ import orjson
 from cluster.api import certificates
 from cluster.api.certificate_authority import utc_now
 from cluster.api.certificates import CertificateError
-from cluster.api.durable_files import write_durably
 from cluster.consensus import AddressTakenError, Consensus, ConsensusStartError, MembershipError, NodeInfo
 from cluster.http.server import LimitedSite, make_runner
 from cluster.node.certificates import authority as tls
@@ -42,12 +41,9 @@ from cluster.node.operators import OperatorsCheck
 from cluster.node.process import (
     EXIT_CONFLICT,
     RunningNode,
-    call_at_end_of_stdin,
-    call_on_signals,
     configure_log,
     freeze_restored_state,
     lock_folder,
-    notify_service_manager,
     raised_gc_thresholds,
 )
 from cluster.node.roaming import AddressMonitor, is_roaming
@@ -58,8 +54,11 @@ from state_machine.commands import SetPolicy
 from state_machine.machine import StateMachine
 from trimaran.errors import TrimaranError
 from trimaran.network import event_loop
-from trimaran.network.descriptors import raise_descriptor_limit
 from trimaran.network.tls_buffers import use_small_tls_buffers
+from trimaran.system.autostart import notify_service_manager
+from trimaran.system.durable_files import write_durably
+from trimaran.system.processes import call_at_end_of_stdin, call_on_stop_request
+from trimaran.system.resource_limits import raise_descriptor_limit
 from trimaran.tasks import cancel_and_wait
 
 _log = logging.getLogger("cluster.app")
@@ -96,7 +95,11 @@ async def _run(config: NodeConfig, ready: Callable[[RunningNode], None], *, stop
         if not stopped.done():
             stopped.set_result(failure)
 
-    with call_on_signals(stop), call_at_end_of_stdin(stop) if stop_with_stdin else nullcontext():
+    loop = asyncio.get_running_loop()
+    with (
+        call_on_stop_request(loop, stop),
+        call_at_end_of_stdin(loop, stop) if stop_with_stdin else nullcontext(),
+    ):
         async with open_node(config, on_fatal=stop) as node:
             ready(node)
             notify_service_manager("READY=1")

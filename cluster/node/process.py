@@ -6,23 +6,20 @@ importing the whole node.
 
 from __future__ import annotations
 
-import asyncio
-import fcntl
 import gc
 import json
 import logging
 import os
-import signal
-import socket
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import UTC, datetime
 
 from cluster.node.data_folder import ClusterIdentity, DataFolder
 from cluster.node.errors import NodeConflictError, NodeError
 from trimaran.safe_logs import SafeFormatter, redact_secrets
+from trimaran.system import locks
 
 EXIT_CONFLICT = 5
 """The exit code of a child process whose data folder or port is used by another process."""
@@ -46,63 +43,19 @@ def lock_folder(folder: DataFolder) -> Iterator[None]:
     """
     ClusterIdentity.load(folder)
     try:
-        descriptor = os.open(folder.lock, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)
+        descriptor = locks.lock_pid_file(folder.lock, follows_links=False)
+    except locks.LockedError as error:
+        suffix = f" (process {error.holder})" if error.holder else ""
+        raise NodeConflictError(
+            f"a node already runs on {folder.path}{suffix}",
+            hint="Stop that process, or choose another folder with --data-dir.",
+        ) from None
     except OSError as error:
         raise NodeError(f"cannot use the data folder {folder.path}: {error.strerror}") from error
     try:
-        try:
-            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            holder = os.pread(descriptor, 32, 0).decode(errors="replace").strip()
-            suffix = f" (process {holder})" if holder else ""
-            raise NodeConflictError(
-                f"a node already runs on {folder.path}{suffix}",
-                hint="Stop that process, or choose another folder with --data-dir.",
-            ) from None
-        os.ftruncate(descriptor, 0)
-        os.pwrite(descriptor, f"{os.getpid()}\n".encode(), 0)
         yield
     finally:
         os.close(descriptor)
-
-
-@contextmanager
-def call_on_signals(stop: Callable[[], None]) -> Iterator[None]:
-    """Call `stop` on SIGTERM and SIGINT, while the block runs."""
-    loop = asyncio.get_running_loop()
-    for number in (signal.SIGTERM, signal.SIGINT):
-        loop.add_signal_handler(number, stop)
-    try:
-        yield
-    finally:
-        for number in (signal.SIGTERM, signal.SIGINT):
-            loop.remove_signal_handler(number)
-
-
-@contextmanager
-def call_at_end_of_stdin(stop: Callable[[], None]) -> Iterator[None]:
-    """Call `stop` when standard input closes, which happens when the parent process exits."""
-    loop = asyncio.get_running_loop()
-    descriptor = sys.stdin.fileno()
-
-    def read() -> None:
-        if not os.read(descriptor, 4096):
-            loop.remove_reader(descriptor)
-            stop()
-
-    loop.add_reader(descriptor, read)
-    try:
-        yield
-    finally:
-        loop.remove_reader(descriptor)
-
-
-def notify_service_manager(state: str) -> None:
-    """Send `state` to systemd (sd_notify(3)). Does nothing when systemd did not start this process."""
-    address = os.environ.get("NOTIFY_SOCKET", "")
-    if address.startswith(("/", "@")):
-        with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notifier, suppress(OSError):
-            notifier.sendto(state.encode(), address.replace("@", "\0", 1))
 
 
 @contextmanager

@@ -21,7 +21,6 @@ from itertools import islice, zip_longest
 from typing import Final
 
 from cluster.api.certificates import CertificateError
-from cluster.api.durable_files import write_durably
 from cluster.client.address_updates import TrackerUrls, call_daemon
 from cluster.node.certificates.renewal import CertificateRenewal
 from cluster.node.config import HostPort, NodeConfig, http_address, load_config, render_node_toml
@@ -32,6 +31,7 @@ from cluster.service.service import Service
 from state_machine.state.rows import Peer
 from state_machine.state.state import State
 from trimaran.network.own_addresses import LOOPBACK, local_ip_addresses
+from trimaran.system.durable_files import write_durably
 from trimaran.tasks import cancel_and_wait
 
 _log = logging.getLogger("trimaran.moves")

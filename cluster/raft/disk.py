@@ -11,7 +11,6 @@ never waits for an fsync.
 from __future__ import annotations
 
 import errno
-import fcntl
 import os
 import queue
 import threading
@@ -20,8 +19,11 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Protocol
 
-from cluster.api.durable_files import drop_cache, sync_all, sync_data
 from cluster.consensus import ConsensusStartError
+from trimaran.system import locks
+from trimaran.system.durable_files import drop_cache, sync_all, sync_data
+from trimaran.system.entries import DirEntryRef, list_folder, open_folder, rename_over
+from trimaran.system.files import open_for_reading, open_for_update, read_at
 
 
 class DiskFullError(OSError):
@@ -106,7 +108,7 @@ class FolderFile:
 
     def read_at(self, offset: int, length: int) -> bytes:
         parts = []
-        while length > 0 and (part := os.pread(self._descriptor, length, offset)):
+        while length > 0 and (part := read_at(self._descriptor, length, offset)):
             parts.append(part)
             offset += len(part)
             length -= len(part)
@@ -138,16 +140,16 @@ class FolderDisk:
         self._descriptors = ExitStack()
         try:
             folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-            self._folder_descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+            self._folder_descriptor = open_folder(folder)
         except OSError as error:
             raise ConsensusStartError(
                 f"The data folder {folder} cannot be used: {error.strerror}. Check its path and permissions."
             ) from error
         self._descriptors.callback(os.close, self._folder_descriptor)
         try:
-            lock = self._open(self.LOCK, os.O_RDWR | os.O_CREAT)
+            lock = open_for_update(self.LOCK, folder=self._folder_descriptor)
             self._descriptors.callback(os.close, lock)
-            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            locks.lock(lock, waits=False)
         except OSError as error:
             self.close()
             if isinstance(error, BlockingIOError):
@@ -161,11 +163,11 @@ class FolderDisk:
             ) from error
 
     def list(self) -> list[str]:
-        return sorted(os.listdir(self._folder_descriptor))  # noqa: PTH208 - by descriptor: the folder may be renamed
+        return sorted(list_folder(self._folder_descriptor))  # The folder may have been renamed.
 
     def open_append(self, name: str) -> FolderFile:
         try:
-            descriptor = self._open(name, os.O_RDWR | os.O_CREAT | os.O_APPEND)
+            descriptor = open_for_update(name, folder=self._folder_descriptor, appends=True)
         except OSError as error:
             if error.errno in _NO_FILE:
                 raise DiskFullError(error.errno, os.strerror(error.errno), name) from error
@@ -173,7 +175,7 @@ class FolderDisk:
         return FolderFile(name, descriptor)
 
     def open_read(self, name: str) -> FolderFile:
-        descriptor = self._open(name, os.O_RDONLY)
+        descriptor = open_for_reading(name, folder=self._folder_descriptor)
         try:
             # After a failed fsync, the page cache may differ from the disk. Flush and then drop the cache, so
             # that reads return what is really on disk.
@@ -185,10 +187,10 @@ class FolderDisk:
         return FolderFile(name, descriptor)
 
     def remove(self, name: str) -> None:
-        os.unlink(name, dir_fd=self._folder_descriptor)
+        DirEntryRef(self._folder_descriptor, name).unlink()
 
     def rename(self, old: str, new: str) -> None:
-        os.rename(old, new, src_dir_fd=self._folder_descriptor, dst_dir_fd=self._folder_descriptor)
+        rename_over(DirEntryRef(self._folder_descriptor, old), DirEntryRef(self._folder_descriptor, new))
 
     def sync_folder(self) -> None:
         sync_all(self._folder_descriptor)
@@ -197,9 +199,6 @@ class FolderDisk:
         """Unlock the folder. Close the journal and the snapshot store first."""
         self._folder_descriptor = -1  # Makes a late call fail instead of using a recycled descriptor.
         self._descriptors.close()
-
-    def _open(self, name: str, flags: int) -> int:
-        return os.open(name, flags | os.O_CLOEXEC, 0o600, dir_fd=self._folder_descriptor)
 
 
 class ThreadSyncer:

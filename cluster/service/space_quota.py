@@ -19,7 +19,6 @@ from typing import Final
 from msgspec.structs import replace
 
 from cluster.api import problems as kinds
-from cluster.api.memory_limit import memory_limit_bytes
 from cluster.service.problems import ProblemError
 from cluster.service.rate_limits import resolve_quota_owner
 from cluster.service.settings import ServiceSettings
@@ -32,6 +31,7 @@ from state_machine.state import sizes
 from state_machine.state.idempotency_cache import request_key
 from state_machine.state.rows import file_key, swarm_key
 from state_machine.state.state import State
+from trimaran.system.resource_limits import memory_limit_bytes
 
 log = logging.getLogger("cluster.service")
 

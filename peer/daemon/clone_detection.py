@@ -27,7 +27,6 @@ from cryptography.hazmat.primitives.asymmetric.ec import EllipticCurvePrivateKey
 from cluster.api import certificates
 from cluster.api import types as t
 from cluster.api.device import device_name
-from cluster.api.durable_files import write_durably
 from cluster.api.logins import Login, cloned_login, new_login, verify_login
 from cluster.client.errors import TrackerError
 from peer.embedded_tracker.clones import disable_if_duplicate
@@ -39,6 +38,7 @@ from peer.session.local import LocalSession
 from peer.session.send_link import LinkSession
 from state_machine.schema.names import is_key_user
 from trimaran.errors import TrimaranError
+from trimaran.system.durable_files import write_durably
 from trimaran.tasks import cancel_and_wait
 
 log = logging.getLogger("trimaran.peer")

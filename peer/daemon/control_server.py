@@ -36,12 +36,12 @@ from trimaran.protocol import (
     build_id,
     daemon_stopped_error,
     encode_message,
-    short_path,
     version_mismatch_error,
 )
 from trimaran.releases import is_later
 from trimaran.rpc.method import RPC_METHODS
 from trimaran.settings import HomeOptions
+from trimaran.system import control_socket
 from trimaran.tasks import TaskSet, cancel_and_wait
 
 UNSENT_BYTES_MAX: Final = 1 << 20  # Progress events are dropped while a client has this much unread.
@@ -68,17 +68,11 @@ class ControlServer:
 
     async def listen(self, path: Path) -> None:
         """Accept calls on the socket of a home that this process has locked."""
-        path.unlink(missing_ok=True)  # An existing socket was left by a killed process.
-        listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+        listener = control_socket.bind(path)
         try:
-            with short_path(path) as short:
-                listener.bind(short)
-            # The mode is set before the socket listens, so that no other user can ever connect. A umask is not an
-            # option, because it would affect all threads.
-            path.chmod(0o600)
             self._is_stopped = False
             self._listening = (
-                await asyncio.start_unix_server(self._serve, sock=listener, backlog=BACKLOG),
+                await asyncio.start_server(self._serve, sock=listener, backlog=BACKLOG),
                 path,
             )
         except BaseException:

@@ -11,10 +11,10 @@ from peer.home.account import signed_in_user
 from peer.rpc.host import call_daemon
 from peer.web.welcome import welcome
 from trimaran.client import Client
-from trimaran.daemon.autostart import enable_autostart, install_launcher
 from trimaran.errors import DeniedError
 from trimaran.hints import command_line
 from trimaran.settings import load_home_options
+from trimaran.system.autostart import enable_autostart, install_launcher
 from trimaran.tasks import cancel_and_wait
 
 log = logging.getLogger("trimaran.peer")

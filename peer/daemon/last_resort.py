@@ -15,9 +15,10 @@ import msgspec
 from peer.supervision.jobs import unfinished_jobs
 from peer.supervision.stacks import format_all_stacks
 from peer.supervision.watchdog import Watchdog
-from trimaran.child_processes import child_options
 from trimaran.errors import Exit
 from trimaran.settings import HomeOptions
+from trimaran.system import processes
+from trimaran.system.child_processes import child_options
 
 log = logging.getLogger("trimaran.peer")
 
@@ -41,7 +42,7 @@ def execute_again(options: HomeOptions) -> None:
     os.dup2(reader, 0)
     # All other descriptors are closed on exec, which releases the home's lock and ends the home's tracker.
     environment = child_options({_RESTARTED_AT_VARIABLE: str(time.monotonic())})["env"]
-    os.execve(sys.executable, sys.orig_argv, environment)  # noqa: S606 - this process's own command
+    processes.replace_process(sys.orig_argv, environment)
 
 
 def exit_for_service_manager(watchdog: Watchdog) -> None:

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import logging
 import logging.handlers
-import os
 import queue
 import threading
 import time
@@ -23,6 +22,7 @@ from trimaran.errors import UsageError
 from trimaran.home import DAEMON_LOG
 from trimaran.safe_logs import SafeFormatter
 from trimaran.settings import HomeOptions
+from trimaran.system.files import set_mode
 
 FILE_BYTES_MAX = 4 << 20
 OLDER_FILES_MAX = 1
@@ -37,7 +37,7 @@ class _PrivateFileHandler(logging.handlers.RotatingFileHandler):
 
     def _open(self) -> TextIOWrapper:
         stream = super()._open()
-        os.fchmod(stream.fileno(), 0o600)
+        set_mode(stream.fileno(), 0o600)
         return stream
 
 

@@ -9,8 +9,6 @@ from __future__ import annotations
 import asyncio
 import html
 import importlib
-import os
-import sys
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
@@ -31,6 +29,7 @@ from peer.web.file_manager import open_url
 from trimaran.errors import TrimaranError
 from trimaran.formatting import printable
 from trimaran.reports import SyncFolder, SyncState
+from trimaran.system import desktop
 
 if TYPE_CHECKING:
     from desktop_notifier import DesktopNotifier
@@ -49,10 +48,6 @@ class Notice(NamedTuple):
     text: str
     route: str = "sync"  # The page of the web UI on which the user can act.
     is_stall: bool = False  # It is shown only once it has lasted `Timings.stuck_seconds`.
-
-
-def has_desktop() -> bool:
-    return sys.platform == "darwin" or bool(os.environ.get("DBUS_SESSION_BUS_ADDRESS"))
 
 
 def folder_notices(folder: SyncFolder) -> Iterator[Notice]:
@@ -183,8 +178,7 @@ class Notifications:
         if len(notices) > LINES_MAX:
             lines.append(f"And {len(notices) - LINES_MAX} more.")
         message = "\n".join(lines)
-        if sys.platform != "darwin":
-            # Other users choose the names, and the body may contain markup (Desktop Notifications Specification, 4).
+        if desktop.notifications_have_markup():  # Other users choose the names.
             message = html.escape(message, quote=False)
         dispatched = asyncio.Event()
         with suppress(TimeoutError):

@@ -10,10 +10,9 @@ from __future__ import annotations
 
 import asyncio
 import os
-import signal
 import sys
 import traceback
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from functools import cache
 from typing import NoReturn
 
@@ -27,14 +26,16 @@ from peer.rpc.errors import user_error
 from trimaran.network import event_loop
 from trimaran.protocol import Failure, Result
 from trimaran.settings import HomeOptions
+from trimaran.system import processes
+
+_UNTIL_EXIT = ExitStack()
 
 
 def main() -> NoReturn:
     options = msgspec.json.decode(sys.stdin.buffer.read(), type=HomeOptions)
-    if os.fork() == 0:  # The parent exits at once, so that the daemon is not a child of the user's program.
-        log_to_home(options.home_folder)
-        with suppress(asyncio.CancelledError):
-            event_loop.run(_run(options))
+    log_to_home(options.home_folder)
+    with suppress(asyncio.CancelledError):
+        event_loop.run(_run(options))
     os._exit(0)
 
 
@@ -42,8 +43,8 @@ async def _run(options: HomeOptions) -> None:
     task = asyncio.current_task()
     assert task is not None
     cancel_once = cache(task.cancel)  # A repeated signal must not interrupt the shutdown.
-    for number in (signal.SIGTERM, signal.SIGINT):
-        asyncio.get_running_loop().add_signal_handler(number, cancel_once)
+    # The handlers stay until the process exits, because the event loop's own shutdown must not be interrupted either.
+    _UNTIL_EXIT.enter_context(processes.call_on_stop_request(asyncio.get_running_loop(), cancel_once))
     try:
         async with running_daemon(options, is_on_demand=True) as daemon:
             _report(Result(None))
@@ -59,4 +60,4 @@ def _report(outcome: Result | Failure) -> None:
     """Send the outcome of the start to the client, and close the pipe. Later reports go to /dev/null."""
     with suppress(BrokenPipeError):  # The client has been killed.
         os.write(1, msgspec.json.encode(outcome))
-    os.dup2(os.open(os.devnull, os.O_WRONLY), 1)
+    processes.discard_output(1)

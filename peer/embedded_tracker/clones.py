@@ -9,20 +9,19 @@ it, and keeps both from participating until one is set aside.
 from __future__ import annotations
 
 import asyncio
-import fcntl
 import logging
-import os
-import signal
-from contextlib import suppress
 from pathlib import Path
 from typing import Final, TextIO
 
-from cluster.api.durable_files import sync_folder
 from cluster.api.types import StatusResponse
 from cluster.client.client import TrackerClient
 from cluster.node.config import NodeConfig, load_config
 from cluster.node.data_folder import ClusterIdentity
-from trimaran.home import has_open_file, has_tracker, lock_holder, tracker_folder
+from trimaran.home import has_tracker, lock_holder, tracker_folder
+from trimaran.system import locks, processes
+from trimaran.system.durable_files import sync_folder
+from trimaran.system.files import open_for_update
+from trimaran.system.processes import has_open_file
 
 log = logging.getLogger("trimaran.background")
 
@@ -44,7 +43,7 @@ async def disable_if_running_elsewhere(home: Path) -> None:
     config = await asyncio.to_thread(load_config, tracker_folder(home))
     with await asyncio.to_thread(_open_lock, config) as lock:
         try:  # Holding the lock ensures that any node that responds is not running from this folder.
-            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            locks.lock(lock.fileno(), waits=False)
         except BlockingIOError:
             return
         asked = {config.http, *await asyncio.to_thread(config.folder.member_urls)}
@@ -53,8 +52,7 @@ async def disable_if_running_elsewhere(home: Path) -> None:
         answers += await _ask(config, listed - asked)
         if any(status.node == config.node_id for status in answers):
             await asyncio.to_thread(_set_aside, home)
-        # Closing the file would not unlock it if another thread has forked meanwhile.
-        fcntl.flock(lock, fcntl.LOCK_UN)
+        locks.unlock(lock.fileno())
 
 
 async def disable_if_duplicate(home: Path) -> None:
@@ -67,14 +65,12 @@ async def disable_if_duplicate(home: Path) -> None:
     ):
         if not await asyncio.to_thread(has_open_file, process.pid, config.folder.lock):
             return
-        with suppress(ProcessLookupError):
-            # During a graceful shutdown, the node would still take part in Raft.
-            os.kill(process.pid, signal.SIGKILL)
+        processes.kill(process.pid)  # During a graceful shutdown, the node would still take part in Raft.
         await asyncio.to_thread(_set_aside, home)
 
 
 def _open_lock(config: NodeConfig) -> TextIO:
-    return open(os.open(config.folder.lock, os.O_RDWR | os.O_CREAT, 0o600))
+    return open(open_for_update(config.folder.lock))
 
 
 async def _ask(config: NodeConfig, urls: set[str]) -> list[StatusResponse]:

@@ -23,7 +23,6 @@ import msgspec
 
 from cluster.api import certificates
 from cluster.api.device import device_name, machine_id
-from cluster.api.durable_files import write_durably
 from cluster.api.invite_links import InviteLink, hash_secret
 from cluster.api.logins import Login, verify_login
 from cluster.node.config import NodeConfig, http_address, load_config, parse_config
@@ -46,8 +45,9 @@ from trimaran.home import has_tracker, lock_holder, saved_ca_path, tracker_folde
 from trimaran.network.addresses import host_and_port, is_ip_address, is_loopback, join_host_port
 from trimaran.network.own_addresses import LOOPBACK, local_ip_addresses
 from trimaran.network.ports import free_port
-from trimaran.ownership import reject_foreign_owner
 from trimaran.settings import HomeOptions
+from trimaran.system.durable_files import write_durably
+from trimaran.system.ownership import reject_foreign_owner
 from trimaran.tasks import cancel_and_wait
 
 FIRST_PORT = 7000

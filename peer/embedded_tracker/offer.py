@@ -11,7 +11,6 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from cluster.api.durable_files import write_durably
 from cluster.api.invite_links import hash_secret, new_secret
 from cluster.client.client import TrackerClient
 from cluster.client.link_addresses import new_invite_link
@@ -19,6 +18,7 @@ from peer.embedded_tracker.node import join_as_tracker
 from peer.home.saved_login import load_login
 from peer.home.settings_file import replace_trackers
 from trimaran.settings import HomeOptions
+from trimaran.system.durable_files import write_durably
 
 
 def _secret_file(home: Path) -> Path:

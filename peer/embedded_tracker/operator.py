@@ -11,7 +11,6 @@ from dataclasses import replace
 from pathlib import Path
 
 from cluster.api import certificates
-from cluster.api.durable_files import write_durably
 from cluster.api.types import CreateOperator, OperatorResponse
 from cluster.client.client import TrackerClient
 from cluster.node.config import load_config
@@ -23,6 +22,7 @@ from trimaran.errors import DeniedError, usage_error
 from trimaran.home import has_tracker, tracker_folder
 from trimaran.key_directories import make_key_directory
 from trimaran.settings import HomeOptions
+from trimaran.system.durable_files import write_durably
 
 
 def require_operator(home: Path) -> Path:

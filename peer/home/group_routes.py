@@ -10,8 +10,8 @@ from pathlib import Path
 
 import msgspec
 
-from cluster.api.durable_files import write_durably
 from trimaran.home import GROUPS_FILE, routed_groups
+from trimaran.system.durable_files import write_durably
 
 
 def add_group_route(home: Path, group: str) -> None:

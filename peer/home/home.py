@@ -25,7 +25,6 @@ Of these files, other local users can read only the certificate, whatever the mo
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import os
 import shutil
 import time
@@ -34,7 +33,6 @@ from pathlib import Path
 
 import msgspec
 
-from cluster.api.durable_files import write_durably
 from cluster.api.signatures import signer_of
 from peer.home.state_db import write_format_number
 from peer.manifest import Manifest
@@ -44,9 +42,11 @@ from state_machine.schema.names import ANY_KEY, is_key_user, name_error
 from trimaran.errors import ConflictError, UsageError
 from trimaran.home import HOME_FORMAT, STATE_FILE, has_tracker
 from trimaran.key_directories import make_key_directory
-from trimaran.ownership import reject_foreign_home
 from trimaran.stored_format import MigrationSteps
 from trimaran.structs import FrozenStruct
+from trimaran.system import locks
+from trimaran.system.durable_files import write_durably
+from trimaran.system.ownership import reject_foreign_home
 
 KEY_FILE = "peer.key"
 LOGIN_FILE = "login.pem"
@@ -100,20 +100,15 @@ class Home:
         if self._lock is not None:
             self._lock_count += 1
             return
-        descriptor = os.open(self.folder / "lock", os.O_RDWR | os.O_CREAT, 0o600)
         try:
-            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except OSError as error:
-            holder = os.pread(descriptor, 32, 0).decode("ascii", "replace").strip()
-            os.close(descriptor)
-            process = f" (process {holder})" if holder else ""
+            descriptor = locks.lock_pid_file(self.folder / "lock")
+        except locks.LockedError as error:
+            process = f" (process {error.holder})" if error.holder else ""
             raise HomeInUseError(
                 f"The home {self.folder} is in use by another process{process}.",
                 code="home-in-use",
                 hint="Wait for it to exit, or use a different home with --home.",
             ) from error
-        os.ftruncate(descriptor, 0)
-        os.pwrite(descriptor, f"{os.getpid()}\n".encode(), 0)
         self._lock, self._lock_count = descriptor, 1
         try:
             HOME_FORMAT.migrate(self.folder, MIGRATION_STEPS, write_format_number)

@@ -19,10 +19,10 @@ from cryptography import x509
 from msgspec import Struct
 
 from cluster.api import certificates
-from cluster.api.durable_files import sync_folder, write_durably
 from peer.home.home import SIGN_IN_FILE, Home
 from trimaran.errors import DeniedError, UsageError
 from trimaran.hints import command_line
+from trimaran.system.durable_files import sync_folder, write_durably
 
 ContextMaker: TypeAlias = Callable[[Path, Path, Path], ssl.SSLContext]
 RENEW_AT_FRACTION: Final = 0.5  # A certificate is renewed at this fraction of its lifetime.

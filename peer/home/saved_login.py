@@ -10,10 +10,10 @@ from pathlib import Path
 from typing import NamedTuple
 
 from cluster.api.certificates import CertificateError
-from cluster.api.durable_files import write_durably
 from cluster.api.logins import Login
 from peer.errors import not_signed_in_error
 from peer.home.home import LOGIN_FILE, PENDING_USER_FILE, last_signed_in_user
+from trimaran.system.durable_files import write_durably
 
 
 class SavedLogin(NamedTuple):

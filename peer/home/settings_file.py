@@ -7,9 +7,9 @@ from pathlib import Path
 
 import tomlkit
 
-from cluster.api.durable_files import write_durably
 from trimaran.home import CONFIG_FILE, saved_ca_path
 from trimaran.settings import HomeOptions, load_home_options, saved_settings
+from trimaran.system.durable_files import write_durably
 
 _HEADING = "# Written by Trimaran. Options and environment variables override this file.\n"
 _writing = threading.Lock()

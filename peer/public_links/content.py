@@ -19,17 +19,17 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from cluster.api.durable_files import sync_folder
 from peer.caches import LruCache
 from peer.chunks import SMALL_BYTES_MAX, ChunkList, ChunkListError, buffer_for, hash_chunk_list
 from peer.home.records import GroupKey
 from peer.manifest import FileEntry, Manifest
 from peer.manifest_folder import HASH_GLOB, ManifestFolder
-from peer.storage.atomic import remove_tree
 from peer.storage.index import ContentLocation, FileStatus, disk_bytes
 from peer.storage.staging import sync_new_files
 from peer.storage.store import Store
 from peer.storage.threads import OnRead
+from trimaran.system.durable_files import sync_folder
+from trimaran.system.entries import remove_tree
 
 BLOCK_BYTES: Final = 4 << 20
 CACHED_BYTES: Final = 16 << 20  # For the manifests, and again for the chunk lists.

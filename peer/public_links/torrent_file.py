@@ -17,7 +17,6 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from cluster.api.durable_files import write_durably
 from peer.bencoding import bencode
 from peer.home.records import GroupKey
 from peer.manifest import Manifest
@@ -27,6 +26,7 @@ from peer.storage.threads import FileThreads, OnRead
 from trimaran.errors import ConflictError, IntegrityError, TrimaranError, UsageError
 from trimaran.hints import command_line
 from trimaran.reports import OnProgress
+from trimaran.system.durable_files import write_durably
 
 
 async def write_torrent(

@@ -28,7 +28,6 @@ from typing import Final, NamedTuple
 import msgspec
 from msgspec import Struct
 
-from cluster.api.durable_files import sync_folder, write_durably
 from peer.home.records import GroupKey
 from peer.manifest import Manifest
 from peer.manifest_folder import ManifestFolder, file_sizes
@@ -37,6 +36,7 @@ from peer.replica.rules import StoredVersion
 from peer.storage.index import disk_bytes
 from peer.storage.trash import make_trash
 from trimaran.stored_format import RELEASE_FILE, MigrationSteps, StoredFormat
+from trimaran.system.durable_files import sync_folder, write_durably
 
 log = logging.getLogger("trimaran.peer.replica")
 

@@ -39,7 +39,6 @@ from peer.replica.directory import ShareDirectory
 from peer.replica.inventory import Inventory
 from peer.replica.objects import StoredShare
 from peer.sharing.offers import Offers
-from peer.storage.atomic import remove_tree
 from peer.storage.index import disk_bytes
 from peer.storage.store import Store
 from peer.storage.trash import Trash, total_used_bytes
@@ -47,6 +46,7 @@ from peer.tracker.agent import TrackerAgent
 from state_machine import limits
 from trimaran.errors import TrimaranError
 from trimaran.reports import State
+from trimaran.system.entries import remove_tree
 from trimaran.tasks import cancel_and_wait
 
 log = logging.getLogger("trimaran.peer.replica")

@@ -19,12 +19,13 @@ from peer.replica.directory import (
     read_records,
 )
 from peer.replica.rules import StoredVersion
-from peer.storage.atomic import PROCESS_UMASK, DirEntryRef, Tree, rename_new
 from trimaran.errors import ConflictError, IntegrityError, NotFoundError
 from trimaran.formatting import format_count, format_names
 from trimaran.hints import command_line
 from trimaran.reports import ReplicaVersion
 from trimaran.structs import convert_struct
+from trimaran.system.entries import PROCESS_UMASK, DirEntryRef, Tree, rename_new
+from trimaran.system.files import create_file
 
 DAMAGED_SUFFIX: Final = ".damaged"
 
@@ -106,7 +107,7 @@ def _write_version(directory: ShareDirectory, manifest: Manifest, output: Path) 
             tree.at(f"{output.name}/{empty_folder.path}/.", folder_mode=folder_mode)
         for link in manifest.links:
             target = tree.at(f"{output.name}/{link.path}", folder_mode=folder_mode)
-            os.symlink(link.target, target.name, dir_fd=target.folder)
+            target.make_link(link.target)
         # Corrupt content must not keep its real name, even if the other name is taken or too long.
         for path in damaged:
             with suppress(OSError):
@@ -121,12 +122,11 @@ def _copy_file(directory: ShareDirectory, entry: FileEntry, target: DirEntryRef)
     if not source_path.is_file():
         return False
     mode = 0o777 if entry.executable else 0o666
-    descriptor = os.open(target.name, os.O_RDWR | os.O_CREAT | os.O_EXCL, mode, dir_fd=target.folder)
-    with open(descriptor, "r+b") as copy, source_path.open("rb") as source:
+    with create_file(target.name, mode, folder=target.folder) as copy, source_path.open("rb") as source:
         shutil.copyfileobj(source, copy)
         size_bytes = copy.tell()
         copy.seek(0)
         is_intact = chunk_file(copy, size_bytes).file_hash == entry.file_hash
         if entry.mtime_ns:
-            os.utime(descriptor, ns=(entry.mtime_ns, entry.mtime_ns))
+            os.utime(copy.fileno(), ns=(entry.mtime_ns, entry.mtime_ns))
     return is_intact

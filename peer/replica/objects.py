@@ -15,20 +15,21 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from cluster.api.durable_files import drop_cache, sync_folder
 from peer.chunks import SMALL_BYTES_MAX, chunk_file
 from peer.home.records import GroupKey
 from peer.manifest import Manifest
 from peer.paths import is_valid_name
 from peer.replica.directory import ShareDirectory, ShareRecord, read_records
 from peer.replica.rules import StoredVersion
-from peer.storage.atomic import PROCESS_UMASK, remove_tree
 from peer.storage.index import Signature, TrashReason, disk_bytes
 from peer.storage.staged_files import entries_by_hash
-from peer.storage.store import NO_RESOURCES, Store, open_regular_file
+from peer.storage.store import NO_RESOURCES, Store
 from peer.storage.threads import OnRead
 from peer.storage.trash import Origin, Trash, location
 from trimaran.formatting import format_names
+from trimaran.system.durable_files import drop_cache, sync_folder
+from trimaran.system.entries import PROCESS_UMASK, remove_tree
+from trimaran.system.files import open_regular_file
 
 READ_ONLY: Final = 0o444 & ~PROCESS_UMASK
 
@@ -200,7 +201,7 @@ class ObjectStore:
     def is_intact(self, path: str, file_hash: bytes, on_read: OnRead = lambda count: None) -> bool:
         """Read a file from the disk, and return whether it has this hash. Saves a missing chunk list."""
         try:
-            with open_regular_file(path, flags=os.O_NOFOLLOW) as descriptor:
+            with open_regular_file(path, follows_links=False) as descriptor:
                 drop_cache(descriptor)  # Otherwise this would verify the page cache, and not the disk.
                 size_bytes = os.fstat(descriptor).st_size
                 is_large = size_bytes > SMALL_BYTES_MAX

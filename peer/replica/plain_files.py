@@ -15,11 +15,11 @@ from peer.manifest import Manifest
 from peer.paths import covering_path, is_valid_name
 from peer.replica.directory import PlainFiles
 from peer.replica.objects import READ_ONLY, ObjectStore, StoredShare, Trashed
-from peer.storage.atomic import PROCESS_UMASK, Tree
 from peer.storage.index import BLOCK_BYTES, FOLDER, Signature, is_file, link_target
 from peer.storage.plan import TargetEntry, target_entries
 from peer.storage.switch import walk
 from peer.storage.unsafe_paths import first_unsafe_path, iter_unsafe_paths
+from trimaran.system.entries import PROCESS_UMASK, Tree, make_folder, rename_over
 
 
 def is_safe_name(name: str) -> bool:
@@ -113,11 +113,12 @@ def _create(root: Tree, share: StoredShare, path: str, content: bytes) -> None:
     """Create a directory or a symlink, or create or replace a hard link to an object. Raises OSError."""
     entry = root.at(path)
     if content == FOLDER:
-        os.mkdir(entry.name, dir_fd=entry.folder)
+        make_folder(entry, 0o777 & ~PROCESS_UMASK)
     elif (target := link_target(content)) is not None:
-        os.symlink(target, entry.name, dir_fd=entry.folder)
+        entry.make_link(target)
     else:
         temporary = share.directory.path / "link.new"
         temporary.unlink(missing_ok=True)
         temporary.hardlink_to(share.directory.object_path(content))
-        os.rename(temporary, entry.name, dst_dir_fd=entry.folder)
+        with Tree(temporary.parent) as directory:
+            rename_over(directory.at(temporary.name), entry)

@@ -6,17 +6,14 @@ mapping if `seconds` is 0. Both raise OSError with a user-facing reason.
 
 from __future__ import annotations
 
-import re
 import socket
 import struct
-import subprocess
-import sys
 from contextlib import suppress
 from ipaddress import IPv4Address
-from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from peer.extras import install_command
+from trimaran.system.machine import default_gateway
 
 _NAT_PMP_PORT: Final = 5351
 _RETRY_TIMEOUTS_SECONDS: Final = (0.25, 0.5, 1.0)
@@ -34,7 +31,7 @@ class Mapping(NamedTuple):
 def nat_pmp(port: int, external_port: int, seconds: int) -> Mapping:
     """Request a mapping by NAT-PMP. The router may assign a different external port."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as router:
-        router.connect((_gateway(), _NAT_PMP_PORT))
+        router.connect((default_gateway(), _NAT_PMP_PORT))
         # Opcode 0 asks for the external address, and opcode 2 maps a TCP port.
         (host,) = _nat_pmp_request(router, bytes(2), "4s")
         request = struct.pack("!xB2xHHI", 2, port, external_port if seconds else 0, seconds)
@@ -56,22 +53,6 @@ def _nat_pmp_request(router: socket.socket, request: bytes, fields: str) -> list
             if operation == 128 + request[1]:  # A response's opcode is that of its request plus 128.
                 return values
     raise OSError("it does not answer NAT-PMP")
-
-
-def _gateway() -> str:
-    """Return the IPv4 address of the default route's router."""
-    if sys.platform == "darwin":
-        route = subprocess.run(
-            ["/sbin/route", "-n", "get", "default"], capture_output=True, text=True, check=False
-        )
-        if found := re.search(r"gateway: ([\d.]+)", route.stdout):
-            return found[1]
-    elif found := re.search(
-        r"^\S+\t0{8}\t(?!0{8})(\w{8})", Path("/proc/net/route").read_text(), re.MULTILINE
-    ):
-        # The columns are interface, destination (0 for the default route) and gateway, in hexadecimal.
-        return socket.inet_ntoa(struct.pack("=I", int(found[1], 16)))
-    raise OSError("this device has no default gateway")
 
 
 def upnp(port: int, external_port: int, seconds: int) -> Mapping:

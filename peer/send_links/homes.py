@@ -23,10 +23,10 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
-from cluster.api.durable_files import write_durably
 from peer.home.home import Home, HomeInUseError
 from peer.send_links.link import SECRET_BYTES, SendLink
 from trimaran.structs import FrozenStruct
+from trimaran.system.durable_files import write_durably
 
 UNUSED_SECONDS: Final = 30 * 86_400.0  # A home that has not been opened for this long is deleted.
 # An unlocked home for piping that is older than this was left by a killed process.

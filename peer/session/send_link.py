@@ -13,7 +13,6 @@ from typing import Final
 from msgspec.structs import replace
 
 from cluster.api import certificates
-from cluster.api.durable_files import write_durably
 from cluster.client.client import TrackerClient
 from peer.bitfield import PieceSet
 from peer.caches import evict_oldest
@@ -31,6 +30,7 @@ from peer.supervision.watchdog import Watchdog
 from peer.swarm.connection import SwarmConnection
 from peer.tracker.saved_permissions import clear_saved_permissions
 from trimaran.structs import FrozenStruct
+from trimaran.system.durable_files import write_durably
 
 # The most peers whose progress is remembered. A holder of the link can create any number of them.
 RECEIVERS_MAX: Final = 1024

@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import resource
 import socket
 import ssl
 from collections.abc import Awaitable, Callable
@@ -22,7 +21,6 @@ from typing import Any, Final, cast
 from aiohttp import web
 
 from cluster.api.certificates import remote_peer_id
-from cluster.api.memory_limit import memory_limit_bytes
 from peer.swarm.rendezvous import Circuit
 from trimaran.network.acceptor import Acceptor, ConnectionSlots, accept_with_tls, client_network
 from trimaran.network.dialing import closed_on_error
@@ -34,6 +32,8 @@ from trimaran.network.http_connection import (
 from trimaran.network.server_log import server_log
 from trimaran.network.time_slices import TimeSlices
 from trimaran.reports import NetworkPath
+from trimaran.system.resource_limits import descriptor_limit, memory_limit_bytes
+from trimaran.system.sockets import limit_unsent_bytes
 
 log = logging.getLogger("trimaran.peer.listener")
 
@@ -148,8 +148,7 @@ class LimitedServer(web.Server):
     async def _serve(
         self, make_connection: Callable[[], web.RequestHandler], opened: socket.socket, address: str
     ) -> None:
-        if hasattr(socket, "TCP_NOTSENT_LOWAT"):
-            opened.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, UNSENT_BYTES_MAX)
+        limit_unsent_bytes(opened, UNSENT_BYTES_MAX)
         opened.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, RECEIVE_BUFFER_BYTES)
         await accept_with_tls(make_connection, opened, address, self.tls, HANDSHAKE_SECONDS_MAX)
 
@@ -207,8 +206,7 @@ def connection_of(request: web.BaseRequest) -> Connection:
 def connections_max() -> int:
     """Return the most connections that this process accepts. They may take half of its memory and file descriptors."""
     limit = min(CONNECTIONS_MAX, memory_limit_bytes() // MEMORY_BYTES_PER_CONNECTION)
-    descriptors, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-    return limit if descriptors == resource.RLIM_INFINITY else min(limit, descriptors // 2)
+    return min(limit, descriptor_limit() // 2)
 
 
 def _listen(host: str, port: int) -> socket.socket:

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from typing import Final
 
-from cluster.api.memory_limit import memory_limit_bytes
+from trimaran.system.resource_limits import memory_limit_bytes
 
 AUTHOR_BYTES_MAX: Final = 2560 << 20  # It fits the largest plan and the largest manifest together.
 

@@ -7,8 +7,6 @@ event loop.
 from __future__ import annotations
 
 import asyncio
-import socket
-import struct
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Final
@@ -19,6 +17,7 @@ from cluster.api.tokens import Claims
 from peer.strategy.bandwidth import RateLimiter
 from peer.swarm.swarm import Swarm
 from trimaran.network.abort import abort
+from trimaran.system.sockets import reset_on_close
 
 WRITE_BYTES: Final = 256 << 10  # The size of one write without a rate limit.
 WRITE_SECONDS_MAX: Final = 30.0  # A peer that does not read for this long loses its slot.
@@ -27,8 +26,6 @@ WRITE_SECONDS_MAX: Final = 30.0  # A peer that does not read for this long loses
 BLOCK_BYTES_MAX: Final = 64 << 10
 BLOCK_BYTES_MIN: Final = 1 << 10
 BLOCK_SECONDS: Final = 0.1
-# SO_LINGER with a zero timeout makes `close` send a TCP reset.
-_LINGER_RESET: Final = struct.pack("ii", 1, 0)
 
 
 class Uploads:
@@ -105,5 +102,5 @@ class Uploads:
 def reset(transport: asyncio.Transport) -> None:
     """Abort a connection with a TCP reset, which discards the bytes that the kernel has not sent yet."""
     with suppress(AttributeError, OSError):  # A closed TLS connection has no socket.
-        transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _LINGER_RESET)
+        reset_on_close(transport.get_extra_info("socket"))
     abort(transport)

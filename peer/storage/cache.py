@@ -20,10 +20,10 @@ from itertools import count
 from pathlib import Path
 from typing import Final, TypeVar
 
-from cluster.api.durable_files import drop_cache
 from peer.chunks import Chunk
 from peer.home.records import GroupKey
 from peer.storage.chunk_store import ChunkStore
+from trimaran.system.durable_files import drop_cache
 
 T = TypeVar("T")
 

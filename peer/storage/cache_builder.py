@@ -10,12 +10,12 @@ from pathlib import Path
 
 import msgspec
 
-from cluster.api.durable_files import sync_folder, write_durably
 from cluster.api.types import FileView
 from peer.chunks import SMALL_BYTES_MAX
 from peer.manifest import FileEntry, Manifest
-from peer.storage.atomic import Tree
-from trimaran.ownership import reject_foreign_owner
+from trimaran.system.durable_files import sync_folder, sync_to_drive, write_durably
+from trimaran.system.entries import Tree
+from trimaran.system.ownership import reject_foreign_owner
 from trimaran.version_cache import (
     BUILDING,
     FILES,
@@ -88,8 +88,7 @@ class CacheBuilder:
             for folder in self._manifest.empty_folders:
                 tree.at(f"{folder.path}/.", folder_mode=0o700)
             for link in self._manifest.links:
-                place = tree.at(link.path, folder_mode=0o700)
-                os.symlink(link.target, place.name, dir_fd=place.folder)
+                tree.at(link.path, folder_mode=0o700).make_link(link.target)
         for parent, _, _ in os.walk(self._root):
             Path(parent).chmod(0o555)
             sync_folder(Path(parent))
@@ -109,7 +108,7 @@ class CacheBuilder:
             with source.open("rb") as old, target.open("xb") as new:
                 shutil.copyfileobj(old, new)
                 new.flush()
-                os.fsync(new.fileno())
+                sync_to_drive(new.fileno())
         target.chmod(0o555 if entry.executable else 0o444)
 
     def _record(self) -> VersionRecord:

@@ -13,11 +13,11 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from cluster.api.durable_files import drop_cache
 from peer.chunks import Chunk, blake3_digest
 from peer.home.records import GroupKey
 from peer.manifest_folder import HASH_GLOB
-from peer.storage.atomic import write_all
+from trimaran.system.durable_files import drop_cache
+from trimaran.system.files import open_for_update, read_at, read_into, write_all
 
 
 def chunk_name(group: GroupKey, chunk: Chunk) -> str:
@@ -34,9 +34,9 @@ class ChunkStore:
     def put(self, name: str, data: bytes | memoryview) -> bool:
         """Store or repair a file of verified chunks, and return whether it had to be written. Raises OSError."""
         # The file is not truncated, because another thread may be writing or reading the same bytes.
-        descriptor = os.open(f"{self.folder}/{name}", os.O_RDWR | os.O_CREAT, 0o600)
+        descriptor = open_for_update(f"{self.folder}/{name}")
         try:
-            if os.fstat(descriptor).st_size and os.pread(descriptor, len(data), 0) == data:
+            if os.fstat(descriptor).st_size and read_at(descriptor, len(data), 0) == data:
                 return False
             write_all(descriptor, data, 0)
             drop_cache(descriptor)  # This starts writeback.
@@ -56,7 +56,7 @@ class ChunkStore:
     def read_at(self, name: str, offset: int, part: memoryview, digest: bytes) -> bool:
         """Fill `part` from a file, and return whether it then has this hash."""
         with suppress(OSError), (self.folder / name).open("rb", buffering=0) as file:
-            return os.preadv(file.fileno(), [part], offset) == len(part) and blake3_digest(part) == digest
+            return read_into(file.fileno(), part, offset) == len(part) and blake3_digest(part) == digest
         return False
 
     def names(self) -> set[str]:

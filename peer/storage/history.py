@@ -31,17 +31,18 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cluster.api.durable_files import sync_all, sync_folder
 from peer.chunks import blake3_digest
 from peer.home.records import GroupKey, WorkingCopy
-from peer.storage.atomic import sync_file_system
 from peer.storage.chunk_store import chunk_name
 from peer.storage.eviction import ENTRIES_MAX, most_valuable_first, unabsorbable_rows
 from peer.storage.index import FileStatus, Row, TrashReason, TrashRow, disk_bytes
-from peer.storage.store import Store, open_in_copy, open_regular_file
+from peer.storage.store import Store, open_in_copy
 from peer.storage.threads import OnRead
 from peer.storage.trash import Origin, Trash, as_snapshot, is_idle, is_in_trash, open_entry, total_used_bytes
 from trimaran.batching import batched
+from trimaran.system.durable_files import sync_all, sync_folder
+from trimaran.system.file_systems import sync_file_system
+from trimaran.system.files import open_regular_file, read_at
 
 DEFAULT_BUDGET_BYTES_MAX: Final = 10 << 30
 BATCH_FILES: Final = 500
@@ -149,7 +150,7 @@ class History:
     def _write(self, row: TrashRow, descriptor: int, on_write: OnRead) -> bool:
         """Copy the chunks of an open file into the store. Return False if it does not start with the row's content."""
         for chunk in self._trash.chunks_of(row):
-            data = os.pread(descriptor, chunk.length, chunk.offset)
+            data = read_at(descriptor, chunk.length, chunk.offset)
             if blake3_digest(data) != chunk.digest:
                 return False
             on_write(len(data) if self._chunks.put(chunk_name(row.group, chunk), data) else 0)

@@ -15,7 +15,6 @@ from functools import cached_property
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from cluster.api.durable_files import write_durably
 from peer.home.records import PathIssue
 from peer.paths import (
     METADATA_FOLDER,
@@ -29,7 +28,8 @@ from peer.paths import (
 )
 from peer.patterns import Patterns, compile_ignore_file
 from trimaran.errors import TrimaranError, usage_error
-from trimaran.ownership import make_own_folder
+from trimaran.system.durable_files import write_durably
+from trimaran.system.ownership import make_own_folder
 
 IGNORE_FILE: Final = ".trimaranignore"
 FILE_BYTES_MAX: Final = 64 << 10

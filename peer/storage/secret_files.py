@@ -23,11 +23,11 @@ from msgspec import Struct
 
 from peer.paths import canonical_name, fold_case, with_ancestors
 from peer.patterns import SECRETS, Patterns
-from peer.storage.store import open_regular_file
 from peer.storage.unsafe_paths import HOME_MARKERS, TRACKER_MARKERS, has_entries
 from trimaran.errors import TrimaranError, UsageError
 from trimaran.formatting import format_count
 from trimaran.hints import shell_line
+from trimaran.system.files import open_regular_file
 from trimaran.values import exact_pattern
 
 

@@ -7,19 +7,16 @@ https://www.sqlite.org/fileformat.html for the constants. All functions block, a
 
 from __future__ import annotations
 
-import fcntl
 import os
-import struct
-import sys
 from collections.abc import Mapping
 from contextlib import suppress
 from itertools import chain
-from pathlib import Path
 from typing import Final
 
 from peer.home.records import PathIssue
-from peer.storage.store import open_regular_file
 from trimaran.errors import UnfinishedError
+from trimaran.system.files import is_range_locked, open_regular_file
+from trimaran.system.processes import is_open_for_writing
 
 IN_USE: Final = PathIssue(
     "in-use", "this database is in use; close it, or open and close it once if its program has crashed"
@@ -55,7 +52,7 @@ def may_be_database(size_bytes: int) -> bool:
 
 def is_being_written(path: str) -> bool:
     """Whether a file is a database of which a copy would lack committed rows, or have uncommitted ones."""
-    return _header(path) == _MAGIC and (_has_live_log(path) or _is_locked(path, fcntl.F_RDLCK))
+    return _header(path) == _MAGIC and (_has_live_log(path) or _is_locked(path, counts_readers=False))
 
 
 def is_in_use(path: str, *, counts_idle: bool = False) -> bool:
@@ -63,11 +60,15 @@ def is_in_use(path: str, *, counts_idle: bool = False) -> bool:
 
     A connection in WAL mode always holds a lock. In the other modes, an idle connection holds none. It can keep
     reading a replaced file, as a server does until it reloads, but can no longer write. `counts_idle` protects such
-    connections too, if /proc shows them.
+    connections too, if the system shows them.
     """
     if _header(path) != _MAGIC:
         return False
-    return _has_live_log(path) or _is_locked(path, fcntl.F_WRLCK) or (counts_idle and _is_open(path))
+    return (
+        _has_live_log(path)
+        or _is_locked(path, counts_readers=True)
+        or (counts_idle and is_open_for_writing(path))
+    )
 
 
 def raise_if_waiting(issues: Mapping[str, PathIssue]) -> None:
@@ -96,25 +97,8 @@ def _has_live_log(path: str) -> bool:
     return any(any(_header(real_path + suffix)) for suffix in ("-wal", "-journal"))
 
 
-def _is_locked(path: str, lock_type: int) -> bool:
-    """Whether another process has a lock that conflicts with `lock_type`; see F_GETLK in fcntl(2)."""
-    if sys.platform == "darwin":
-        layout, fields, type_index = "qqihh", (_LOCK_START, _LOCK_BYTES, 0, lock_type, os.SEEK_SET), 3
-    else:
-        layout, fields, type_index = "hhqqi4x", (lock_type, os.SEEK_SET, _LOCK_START, _LOCK_BYTES, 0), 0
+def _is_locked(path: str, *, counts_readers: bool) -> bool:
+    """Whether another process has locked a database for writing, or perhaps for reading."""
     with suppress(OSError), open_regular_file(path) as file:
-        found = struct.unpack(layout, fcntl.fcntl(file, fcntl.F_GETLK, struct.pack(layout, *fields)))
-        return bool(found[type_index] != fcntl.F_UNLCK)
-    return False
-
-
-def _is_open(path: str) -> bool:
-    """Whether another process that this user may inspect has a file open for writing."""
-    for process in Path("/proc").glob("[0-9]*"):
-        with suppress(OSError):  # The process has ended, or belongs to another user.
-            for descriptor in (process / "fd").iterdir():
-                with suppress(OSError):
-                    # The mode of the link is the access mode of the descriptor.
-                    if str(descriptor.readlink()) == path and descriptor.lstat().st_mode & 0o200:
-                        return True
+        return is_range_locked(file, _LOCK_START, _LOCK_BYTES, counts_readers=counts_readers)
     return False

@@ -13,8 +13,8 @@ import stat
 from collections.abc import Iterator
 from contextlib import suppress
 
-from peer.storage.atomic import DirEntryRef, Tree, exchange, hard_link, make_folder, rename_new
 from trimaran.errors import ConflictError, TrimaranError
+from trimaran.system.entries import DirEntryRef, Tree, exchange, hard_link, make_folder, rename_new
 
 
 def cannot_switch(why: str) -> TrimaranError:
@@ -44,7 +44,7 @@ def link_tree(live: Tree, assembled: Tree, top: str) -> Iterator[str]:
         else:
             make_folder(target, stat.S_IMODE(status.st_mode) | stat.S_IRWXU)
             with suppress(PermissionError):
-                os.chown(target.name, status.st_uid, status.st_gid, dir_fd=target.folder)
+                target.set_owner(status.st_uid, status.st_gid)
             yield path
 
 

@@ -26,20 +26,10 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import asdict, replace
 
-from cluster.api.durable_files import create_file, sync_folder, sync_open_folder
 from peer.chunks import ChunkList, ChunkListError, buffer_for
 from peer.home.records import GroupKey, WorkingCopy
 from peer.paths import METADATA_FOLDER, PART_BYTES_MAX, base_name, temporary_name
 from peer.storage import sqlite_files
-from peer.storage.atomic import (
-    PROCESS_UMASK,
-    DirEntryRef,
-    Tree,
-    may_be_written,
-    remove_tree,
-    rename_new,
-    sync_file_system,
-)
 from peer.storage.index import (
     ContentScope,
     FileStatus,
@@ -49,8 +39,12 @@ from peer.storage.index import (
     TrashRow,
     is_file,
 )
-from peer.storage.store import Store, open_regular_file
-from trimaran.ownership import make_own_folder
+from peer.storage.store import Store
+from trimaran.system.durable_files import sync_folder, sync_open_folder
+from trimaran.system.entries import PROCESS_UMASK, DirEntryRef, Tree, remove_tree, rename_new
+from trimaran.system.file_systems import sync_at_least
+from trimaran.system.files import create_file, may_be_written, open_regular_file
+from trimaran.system.ownership import make_own_folder
 
 TRASH_RETENTION_SECONDS: Final = 30 * 86_400.0
 ID_CHARS: Final = 10
@@ -130,7 +124,7 @@ def is_in_trash(row: TrashRow) -> bool:
 
 def open_entry(row: TrashRow) -> AbstractContextManager[int]:
     """Open a whole file in the trash for reading, without following a symlink. Raises OSError."""
-    return open_regular_file(str(location(row)), flags=os.O_NOFOLLOW)
+    return open_regular_file(str(location(row)), follows_links=False)
 
 
 def _remove_stored(row: TrashRow) -> None:
@@ -236,7 +230,7 @@ class Trash:
         """
         sqlite_files.require_closed(str(copy.folder / path))
         at = tree.at(path)
-        row = Origin.of(copy).entry(path, at.signature(), keeps_depth=may_hold_links(copy.folder / path))
+        row = Origin.of(copy).entry(path, Signature.at(at), keeps_depth=may_hold_links(copy.folder / path))
         if known is not None and known.status is FileStatus.UNCHANGED and known.signature == row.signature:
             reason = TrashReason.SHARED if known.is_published else TrashReason.REPLACED
             row = replace(row, reason=reason, content=known.content, scope=known.scope)
@@ -301,8 +295,7 @@ class Trash:
                 shutil.copytree(source, temporary, symlinks=True)
             else:
                 shutil.copy2(source, temporary, follow_symlinks=False)
-            if not sync_file_system(target.folder):
-                os.sync()
+            sync_at_least(target.folder)
             rename_new(DirEntryRef(target.folder, temporary.name), target)
         finally:
             remove_tree(temporary)

@@ -18,8 +18,8 @@ from peer.paths import (
     with_ancestors,
 )
 from peer.storage import sqlite_files
-from peer.storage.atomic import Tree
 from peer.storage.plan import Selector
+from trimaran.system.entries import Tree
 
 DEPTH_MAX: Final = 200  # Folders that are nested deeper are left alone.
 

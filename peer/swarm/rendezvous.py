@@ -39,10 +39,10 @@ from trimaran.network.dialing import (
     open_peer_socket,
     race,
     receive_exactly,
-    share_port,
 )
 from trimaran.network.peer_session import SingleUseConnector, peer_session
 from trimaran.reports import NetworkPath
+from trimaran.system.sockets import share_port
 from trimaran.tasks import TaskSet, cancel_and_wait
 
 RENDEZVOUS_PATH: Final = "/v2/rendezvous"

@@ -7,17 +7,14 @@ carries them along (`carry_along`). All functions block.
 
 from __future__ import annotations
 
-import os
 import stat
 from collections.abc import Callable, Container, Hashable, Mapping
 from contextlib import suppress
 from typing import Final
 
-from cluster.api.durable_files import sync_open_folder
 from peer.home.records import FolderConfig, PathIssue, WorkingCopy
 from peer.paths import outermost_paths, with_ancestors
 from peer.storage import sqlite_files
-from peer.storage.atomic import PROCESS_UMASK, Tree, rename_new
 from peer.storage.index import Index, Row, RowChanges, Signature
 from peer.storage.plan import FOLDER_ROW, has_same_content
 from peer.storage.update import DiskInspector
@@ -28,6 +25,8 @@ from peer.sync.private_paths import ignores_of
 from peer.sync.state import transitions
 from peer.sync.state.copies import LiveCopy
 from peer.sync.state.local_state import Change
+from trimaran.system.durable_files import sync_open_folder
+from trimaran.system.entries import PROCESS_UMASK, Tree, rename_new
 
 _MOVED: Final = PathIssue("moved", "it was moved here, and the group's changes follow once that is published")
 
@@ -115,7 +114,7 @@ def follow_remote_moves(
             with suppress(OSError):  # The file then stays, and is published at its old path.
                 source = sources.at(path)
                 is_open = sqlite_files.is_in_use(str(copy.folder / path), counts_idle=True)
-                if is_open or source.signature().inode != signature.inode:
+                if is_open or Signature.at(source).inode != signature.inode:
                     continue
                 target = targets.at(destination, folder_mode=0o777 & ~PROCESS_UMASK)
                 rename_new(source, target)
@@ -132,8 +131,7 @@ def follow_remote_moves(
         ):
             if destination_of(path, moves, conflict_label) in filled:
                 with suppress(OSError):
-                    emptied = sources.at(path)
-                    os.rmdir(emptied.name, dir_fd=emptied.folder)
+                    sources.at(path).remove_folder()
     log_paths(subject_of(copy), "moved the local content of {} to follow a move by the group", renames)
     _save_ahead_of_base(live, moved_rows | dict.fromkeys(vacated))
     rows |= moved_rows

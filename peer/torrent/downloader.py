@@ -30,16 +30,17 @@ from typing import Any, Final
 import libtorrent
 import msgspec
 
-from cluster.api.durable_files import sync_data, sync_folder
 from peer.errors import translate_system_error
 from peer.paths import staging_name
-from peer.storage.atomic import Tree, remove_tree, rename_new
 from peer.storage.unsafe_paths import reject_homes, reject_unsafe_target
 from peer.torrent.messages import Complete, Crashed, Download, Failed, Response, Running
 from trimaran.errors import ConflictError, ErrorDocument, TrimaranError, UsageError
 from trimaran.network.proxy import proxy_for
-from trimaran.ownership import is_owned_by_user, make_own_folder
 from trimaran.reports import Progress, State, TorrentResult
+from trimaran.system.durable_files import sync_data, sync_folder
+from trimaran.system.entries import Tree, open_folder, pinned_path, remove_tree, rename_new
+from trimaran.system.files import open_regular_file
+from trimaran.system.ownership import is_owned_by_user, make_own_folder
 
 REPORT_SECONDS: Final = 0.25
 # The DHT reveals to many nodes who downloads what, so it is a fallback for when trackers and explicit peers
@@ -215,17 +216,16 @@ class Downloader:
 
 
 def _pinned_path(folder: Path) -> Path:
-    """Return a `/proc/self/fd` path that is pinned to this folder, or `folder` itself if there is no `/proc`.
+    """Return a path that is pinned to this folder, or `folder` itself if the system has none.
 
     libtorrent follows symlinks, and in a multi-user directory another user could swap the folder for one that
     contains links. The descriptor is deliberately never closed, because the path is valid only while it is
     open.
     """
-    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
+    descriptor = open_folder(folder, follows_links=False)
     if not is_owned_by_user(os.fstat(descriptor), folder.parent):
         raise OSError(errno.EPERM, "another user replaced the folder", str(folder))
-    fixed = Path(f"/proc/self/fd/{descriptor}")
-    return fixed if fixed.exists() else folder
+    return pinned_path(descriptor) or folder
 
 
 def _read_source(source: str) -> Any:
@@ -278,11 +278,8 @@ def _sync(folder: Path) -> None:
     """Flush all files and directories below `folder` to disk."""
     for path, _, names in os.walk(folder):
         for name in names:
-            descriptor = os.open(Path(path, name), os.O_RDONLY | os.O_NOFOLLOW)
-            try:
+            with open_regular_file(f"{path}/{name}", follows_links=False) as descriptor:
                 sync_data(descriptor)
-            finally:
-                os.close(descriptor)
         sync_folder(Path(path))
 
 

@@ -13,9 +13,9 @@ import msgspec
 
 from peer.extras import install_command
 from peer.torrent.messages import LINE_BYTES_MAX, Complete, Crashed, Download, Failed, Response, Running
-from trimaran.child_processes import child_options, module_command
 from trimaran.errors import TrimaranError, UnfinishedError, UsageError
 from trimaran.reports import OnProgress, TorrentResult
+from trimaran.system.child_processes import child_options, module_command
 
 END_SECONDS_MAX: Final = 10.0  # How long the subprocess may take to flush its data before it is killed.
 

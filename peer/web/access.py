@@ -13,14 +13,8 @@ sudo. Only a program of the OS user can create a code, so a token that is stolen
 
 from __future__ import annotations
 
-import os
 import secrets
-import socket
-import struct
-import sys
 import time
-from contextlib import suppress
-from pathlib import Path
 from typing import Final, NamedTuple
 
 from cluster.api.invite_links import hash_secret
@@ -30,9 +24,6 @@ CODE_SECONDS: Final = 600.0
 TOKEN_SECONDS: Final = 30 * 86_400.0
 OPERATOR_SECONDS: Final = 900.0
 TOKENS_MAX: Final = 32
-# Linux's socket tables, each with the prefix that it puts before an IPv4 address (RFC 4291, 2.5.5.2).
-_SOCKET_TABLES: Final = (("/proc/net/tcp", b""), ("/proc/net/tcp6", bytes(10) + b"\xff\xff"))
-_TABLE_READS_MAX: Final = 3  # A read can miss a socket while other sockets are being closed.
 
 
 class _Validity(NamedTuple):
@@ -87,31 +78,3 @@ class WebUiAuth:
     def revoke_credentials(self) -> None:
         self._codes.clear()
         self._tokens.clear()
-
-
-def is_same_user(client: tuple[str, int], server: tuple[str, int]) -> bool:
-    """Return whether the client's socket belongs to the OS user who runs this process. Blocks.
-
-    `client` and `server` are the (IP address, port) endpoints of a local TCP connection. On Linux the
-    owner comes from the socket tables in proc_net(5), and an unknown owner gives False. On other systems
-    the result is always True, so only codes and tokens protect the web UI.
-    """
-    return sys.platform != "linux" or _socket_owner(client, server) == os.geteuid()
-
-
-def _socket_owner(client: tuple[str, int], server: tuple[str, int]) -> int | None:
-    for table, prefix in _SOCKET_TABLES * _TABLE_READS_MAX:
-        endpoints = _proc_address(prefix, *client), _proc_address(prefix, *server)
-        with suppress(OSError):
-            for line in Path(table).read_text(encoding="ascii").splitlines()[1:]:
-                _, local, remote, _, _, _, _, user_id, _, inode, *_ = line.split()
-                if (local, remote) == endpoints and inode != "0":  # Linux lists a closed socket as root's.
-                    return int(user_id)
-    return None
-
-
-def _proc_address(prefix: bytes, host: str, port: int) -> str:
-    """Format an endpoint as the socket tables do: hexadecimal words in host byte order, then the port."""
-    address = socket.inet_pton(socket.AF_INET6, host) if ":" in host else prefix + socket.inet_aton(host)
-    words = struct.iter_unpack("=I", address)
-    return "".join(f"{word:08X}" for (word,) in words) + f":{port:04X}"

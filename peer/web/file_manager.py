@@ -9,14 +9,14 @@ from __future__ import annotations
 
 import os
 import subprocess
-import sys
 from pathlib import Path
 from typing import Final
 
 from msgspec import Struct
 
-from trimaran.child_processes import child_options
 from trimaran.errors import NotFoundError
+from trimaran.system import desktop
+from trimaran.system.child_processes import child_options
 
 COMMAND_SECONDS_MAX: Final = 5
 
@@ -42,32 +42,17 @@ def reveal(folder: Path, path: str) -> Shown:
     """
     if not is_below(folder, path):
         raise not_on_device_error()
-    return Shown(str(folder / path), any(map(_succeeds, _commands(folder, folder / path))))
+    commands = desktop.reveal_commands(folder, folder / path, COMMAND_SECONDS_MAX - 1)
+    return Shown(str(folder / path), any(map(_succeeds, commands)))
 
 
 def open_url(url: str) -> None:
     """Open an address of the web UI in the user's browser. Blocks."""
-    _succeeds(["/usr/bin/open" if sys.platform == "darwin" else "xdg-open", url])
+    _succeeds(desktop.open_url_command(url))
 
 
 def not_on_device_error() -> NotFoundError:
     return NotFoundError("This file is not on this device, or is a symbolic link.", code="not-here")
-
-
-def _commands(folder: Path, path: Path) -> list[list[str]]:
-    """Return the commands to try in order. The list is empty without a desktop."""
-    if sys.platform == "darwin":
-        return [["/usr/bin/open", "-R", str(path)]]
-    if not any(os.environ.get(name) for name in ("DISPLAY", "WAYLAND_DISPLAY")):
-        return []
-    service = "org.freedesktop.FileManager1"
-    select = [
-        *("dbus-send", "--session", "--print-reply", f"--reply-timeout={(COMMAND_SECONDS_MAX - 1) * 1000}"),
-        *(f"--dest={service}", "/org/freedesktop/FileManager1", f"{service}.ShowItems"),
-        *(f"array:string:{path.as_uri()}", "string:"),  # The URI escapes commas, which separate array items.
-    ]
-    # Do not open the path's own parent: a new version could replace it with a program at any moment.
-    return [select, ["xdg-open", f"{folder}/"]]
 
 
 def _succeeds(command: list[str]) -> bool:

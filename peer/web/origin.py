@@ -11,7 +11,6 @@ before the name is revealed until the codes and tokens are gone.
 from __future__ import annotations
 
 import errno
-import platform
 import secrets
 import socket
 from collections.abc import AsyncIterator, Iterable
@@ -23,14 +22,14 @@ from aiohttp import web
 from peer.web.connections import LimitedSite
 from trimaran.errors import ConflictError
 from trimaran.network.server_log import server_log
+from trimaran.system import desktop
 
-_DARWIN_OF_MACOS_26: Final = 25
 _EPHEMERAL_ATTEMPTS: Final = 10  # The port that the OS picks for IPv4 may be in use for IPv6.
 
 
 def new_hostname() -> str:
     """Return a host name that has never been used, or 127.0.0.1 on a system that cannot resolve one."""
-    if platform.system() == "Darwin" and int(platform.release().partition(".")[0]) < _DARWIN_OF_MACOS_26:
+    if not desktop.resolves_localhost_names():
         # Safari would ask the network's DNS server, which could send it and the login code to any host.
         return "127.0.0.1"
     return f"trimaran-{secrets.token_hex(8)}.localhost"

@@ -25,10 +25,10 @@ import orjson
 from aiohttp import web
 
 from peer.web import pdf_frame
-from peer.web.access import is_same_user
 from peer.web.connections import CONNECTIONS, Connections
 from trimaran.errors import ErrorDocument, Exit, TrimaranError
 from trimaran.hints import command_line
+from trimaran.system.sockets import is_same_user
 
 BODY_BYTES_MAX: Final = 64 << 10
 PREVIEWS: Final = "/preview/"  # The rest of the path is a secret, which replaces the bearer token.

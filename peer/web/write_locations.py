@@ -21,7 +21,7 @@ from typing import Final
 from peer.paths import canonical_name
 from peer.storage.unsafe_paths import first_unsafe_path
 from trimaran.errors import DeniedError
-from trimaran.ownership import resolve_trusted_links
+from trimaran.system.ownership import resolve_trusted_links
 
 # These directories in the user's home directory hold programs or their settings, although they are not hidden.
 _PROGRAM_DIRECTORIES: Final = ("Applications", "bin", "lib", "Library", "public_html", "sbin", "snap")

@@ -16,11 +16,11 @@ from collections.abc import Callable
 from pathlib import Path
 
 from cluster.api import certificates
-from cluster.api.durable_files import write_durably
 from cluster.client.client import TrackerClient
 from state_machine import commands as c
 from testkit.logins import log_in, make_login
 from testkit.peers.processes import PASSWORD
+from trimaran.system.durable_files import write_durably
 
 READ_BYTES = 32 * 1024
 RETRY_SECONDS = 0.02

@@ -15,8 +15,6 @@ from peer.home.home import Home
 from peer.home.records import GroupKey, Selection, StagingRecord, WorkingCopy
 from peer.home.state_db import StateDatabase
 from peer.paths import staging_name
-from peer.storage import atomic
-from peer.storage.atomic import Tree, remove_tree
 from peer.storage.history import History
 from peer.storage.index import Index, TrashRow
 from peer.storage.plan import Plan, Policy, Selector, make_plan, pair_moves, target_entries
@@ -25,6 +23,8 @@ from peer.storage.store import Store
 from peer.storage.trash import Trash, location
 from peer.storage.update import DiskInspector, Outcome, Updater, recover
 from testkit.peers.manifests import Content, Shared, read_content
+from trimaran.system import entries
+from trimaran.system.entries import Tree, remove_tree
 
 CREW: Final = GroupKey("crew", 1)
 LABEL: Final = "laptop-2001-09-09"  # The label of the receiver's conflict copies.
@@ -170,7 +170,7 @@ def before_each_call(hook: Callable[[int], object]) -> Iterator[None]:
 
     calls: list[tuple[object, str]] = [(os, name) for name in _CHANGING_CALLS.split()]
     with ExitStack() as patches:
-        for owner, name in (*calls, (atomic, "_rename"), (StateDatabase, "transaction")):
+        for owner, name in (*calls, (entries, "_rename"), (StateDatabase, "transaction")):
             patches.enter_context(mock.patch.object(owner, name, hooked(getattr(owner, name))))
         yield
 

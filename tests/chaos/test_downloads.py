@@ -9,8 +9,8 @@ import pytest
 from chaos_tests.downloads.campaign import Violation, run_seeds
 from chaos_tests.downloads.unreliable_disk import UnreliableDisk
 from peer.storage import update
-from peer.storage.atomic import DirEntryRef
 from peer.storage.staging import Staging
+from trimaran.system.entries import DirEntryRef
 
 
 def test_downloads_survive_an_unreliable_disk() -> None:

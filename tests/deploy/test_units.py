@@ -69,7 +69,7 @@ def test_stop_timeout_allows_a_leadership_transfer() -> None:
 
 
 def test_service_manager_is_notified(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    from cluster.node.process import notify_service_manager
+    from trimaran.system.autostart import notify_service_manager
 
     address = tmp_path / "notify"
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:

@@ -24,7 +24,7 @@ async def test_a_private_address_of_the_router_is_not_announced(
 def test_a_mapping_to_port_zero_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     """An invalid address of this peer would end the DHT and LAN discovery of a send link."""
     responses = iter([[bytes([11, 1, 1, 1])], [0, 60]])
-    monkeypatch.setattr("peer.router.protocols._gateway", lambda: "127.0.0.1")
+    monkeypatch.setattr("peer.router.protocols.default_gateway", lambda: "127.0.0.1")
     monkeypatch.setattr("peer.router.protocols._nat_pmp_request", lambda *_: next(responses))
     with pytest.raises(OSError, match="no port"):
         nat_pmp(7300, 7300, 60)

@@ -8,12 +8,12 @@ from typing import Any
 
 import pytest
 
-from peer.storage import atomic
 from testkit.files import paths_below
 from testkit.peers.devices import Device, Devices
 from testkit.peers.manifests import Content, read_content, write_content
 from testkit.peers.web_ui import web_ui
 from testkit.waiting import until
+from trimaran.system import entries
 
 LINK = "a/b/c/d/notes"
 TARGET = "../../../../.ssh"  # This is `docs/.ssh` only while the link is four folders deep.
@@ -58,13 +58,13 @@ async def test_a_new_link_stays_inside_at_every_step_of_an_update(
     await ana.get("boats/docs", folder)
     await publish(mal, tmp_path / "docs", {LINK: TARGET})
     escaped: list[Path] = []
-    rename = atomic._rename
+    rename = entries._rename
 
     def check_and_rename(*arguments: Any) -> bool:
         escaped.extend(escaping_links(folder))
         return rename(*arguments)
 
-    monkeypatch.setattr(atomic, "_rename", check_and_rename)
+    monkeypatch.setattr(entries, "_rename", check_and_rename)
     await ana.get("boats/docs", folder, replace=True)
     assert (folder / "docs" / LINK).is_symlink()
     assert escaped == []

@@ -12,11 +12,11 @@ import pytest
 
 from peer.sync.exec_hooks import hook_process
 from testkit.cli_users import Person
-from trimaran.daemon.autostart import enable_autostart
 from trimaran.daemon.connection import ask_to_exit
 from trimaran.daemon.lifecycle import start_daemon
 from trimaran.home import KEEP_RUNNING, RESUME
 from trimaran.settings import load_home_options
+from trimaran.system.autostart import enable_autostart
 
 
 @pytest.fixture

@@ -2,21 +2,16 @@
 
 from __future__ import annotations
 
-import fcntl
-import os
-import signal
 import subprocess
-import sys
 import threading
 import time
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
 from typing import BinaryIO, Final
 
 import msgspec
 
-from trimaran.child_processes import child_options, module_command
 from trimaran.errors import ConflictError, TrimaranError, usage_error
 from trimaran.home import (
     BACKGROUND_LOG,
@@ -24,7 +19,6 @@ from trimaran.home import (
     KEEP_RUNNING,
     LOCK_FILE,
     RESUME,
-    has_open_file,
     is_started,
     lock_holder,
 )
@@ -32,6 +26,10 @@ from trimaran.key_directories import make_key_directory
 from trimaran.protocol import Failure, Result
 from trimaran.reports import OnNote
 from trimaran.settings import HomeOptions
+from trimaran.system import locks, processes
+from trimaran.system.child_processes import module_command, start_detached
+from trimaran.system.files import open_for_update
+from trimaran.system.processes import has_open_file
 
 READY_SECONDS_MAX: Final = 60.0
 STOP_SECONDS_MAX: Final = 20.0
@@ -85,15 +83,8 @@ def _noted_if_slow(note: str, on_wait: OnNote) -> Iterator[None]:
 def _launch(options: bytes, log: BinaryIO, environment: Mapping[str, str] | None) -> bytes:
     """Run the daemon's entry point, and return what it writes before it closes its standard output."""
     python, *arguments = module_command("trimaran", "--on-demand-daemon")
-    return subprocess.run(  # noqa: S603 - our own module
-        [python, "-X", "utf8", *arguments],  # File names are UTF-8 in every locale.
-        input=options,
-        stdout=subprocess.PIPE,
-        stderr=log,
-        timeout=READY_SECONDS_MAX,
-        check=False,
-        **child_options(environment),
-    ).stdout
+    command = [python, "-X", "utf8", *arguments]  # File names are UTF-8 in every locale.
+    return start_detached(command, options, log, environment, READY_SECONDS_MAX)
 
 
 @contextmanager
@@ -101,7 +92,7 @@ def _starting(home: Path) -> Iterator[BinaryIO]:
     """Open and lock the daemon's log, so that a hundred workers do not start a hundred daemons."""
     try:
         make_key_directory(home)
-        descriptor = os.open(home / BACKGROUND_LOG, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
+        descriptor = open_for_update(home / BACKGROUND_LOG, appends=True)
     except OSError as error:
         raise usage_error(
             f"The home {home} cannot be written: {error.strerror}.",
@@ -109,12 +100,12 @@ def _starting(home: Path) -> Iterator[BinaryIO]:
             code="home-unusable",
         ) from error
     with open(descriptor, "ab") as log:
-        fcntl.flock(log, fcntl.LOCK_EX)
+        locks.lock(descriptor)
         try:
             yield log
         finally:
             # Closing would not release the lock, because the daemon has the file open too.
-            fcntl.flock(log, fcntl.LOCK_UN)
+            locks.unlock(descriptor)
 
 
 def restart_daemon(options: HomeOptions) -> None:
@@ -147,8 +138,7 @@ def stop_daemon(home: Path, on_wait: OnNote = lambda _: None) -> bool:
     for marker in (KEEP_RUNNING, RESUME):
         (home / marker).unlink(missing_ok=True)
     if pid is not None:
-        with suppress(ProcessLookupError):
-            os.kill(pid, signal.SIGTERM)
+        processes.request_stop(pid)
         with _noted_if_slow(
             f"Waiting up to {STOP_SECONDS_MAX:.0f} seconds for the daemon to stop...", on_wait
         ):
@@ -159,18 +149,7 @@ def stop_daemon(home: Path, on_wait: OnNote = lambda _: None) -> bool:
 def wait_for_exit(pid: int) -> None:
     """Wait for a daemon that is shutting down. Kill it after `STOP_SECONDS_MAX`."""
     deadline = time.monotonic() + STOP_SECONDS_MAX
-    with suppress(ProcessLookupError):
-        while _is_running(pid):
-            if time.monotonic() >= deadline:
-                os.kill(pid, signal.SIGKILL)
-            time.sleep(POLL_SECONDS)
-
-
-def _is_running(pid: int) -> bool:
-    """Return whether a process is alive. A zombie, which has exited but has not been reaped, counts as dead."""
-    with suppress(OSError):
-        return Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2][0] != "Z"
-    if sys.platform == "darwin":
-        state = subprocess.run(["/bin/ps", "-o", "stat=", "-p", str(pid)], capture_output=True, check=False)  # noqa: S603
-        return state.stdout.strip()[:1] not in (b"", b"Z")
-    return False
+    while processes.is_running(pid):
+        if time.monotonic() >= deadline:
+            processes.kill(pid)
+        time.sleep(POLL_SECONDS)

@@ -11,7 +11,6 @@ import asyncio
 import errno
 import ipaddress
 import logging
-import select
 import socket
 import ssl
 import traceback
@@ -19,6 +18,7 @@ from collections.abc import Awaitable, Callable
 from typing import Final, Generic, TypeVar
 
 from trimaran.network.handshakes import connect_accepted
+from trimaran.system.sockets import is_closed_by_remote
 from trimaran.tasks import AsyncCallback, TaskSet, cancel_and_wait
 
 T = TypeVar("T")
@@ -215,7 +215,7 @@ class HandshakeRateLimiter:
         `network` is the result of `client_network` for the client's address.
         """
         loop = asyncio.get_running_loop()
-        while not _is_closed_by_remote(opened):
+        while not is_closed_by_remote(opened):
             now = loop.time()
             if now >= self._round_ends_at:
                 self._started_by_network.clear()
@@ -232,15 +232,6 @@ class HandshakeRateLimiter:
                 return
             await asyncio.sleep(self._round_ends_at - now)
         raise ConnectionResetError("the client has disconnected")
-
-
-def _is_closed_by_remote(opened: socket.socket) -> bool:
-    """Return whether the remote side has closed the socket, even if unread data remains. Linux only."""
-    if not hasattr(select, "POLLRDHUP"):
-        return False
-    poll = select.poll()
-    poll.register(opened, select.POLLRDHUP)
-    return bool(poll.poll(0))
 
 
 async def accept_with_tls(

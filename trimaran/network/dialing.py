@@ -13,6 +13,7 @@ from typing import Any, Final, TypeVar
 from trimaran.network.addresses import is_private
 from trimaran.network.proxy import ProxyFailedError, describe_proxy, open_tunnel, proxy_for, uses_proxy
 from trimaran.network.resolver import Resolver, resolve_untrusted
+from trimaran.system.sockets import share_port
 
 T = TypeVar("T")
 
@@ -119,14 +120,6 @@ async def connect_to_ip(ip: str, port: int, source: tuple[str, int] | None = Non
             opened.bind(source)
         await asyncio.get_running_loop().sock_connect(opened, (ip, port))
     return opened
-
-
-def share_port(opened: socket.socket) -> tuple[str, int]:
-    """Let other sockets of this user bind to a socket's local address, and return that address. Raises `OSError`."""
-    opened.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-    opened.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
-    host, port, *_ = opened.getsockname()
-    return host, port
 
 
 async def receive_exactly(opened: socket.socket, count: int) -> bytes:

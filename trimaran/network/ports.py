@@ -9,6 +9,7 @@ import socket
 from collections.abc import Sequence
 
 from trimaran.errors import TrimaranError
+from trimaran.system.sockets import allow_rebinding
 
 
 def free_port(first: int, *, also_above: Sequence[int] = ()) -> int:
@@ -25,7 +26,7 @@ def free_port(first: int, *, also_above: Sequence[int] = ()) -> int:
 def _is_free(port: int) -> bool:
     for host in ("127.0.0.1", ""):  # On macOS, a listener on one of these does not block binding the other.
         with socket.socket() as attempt:
-            attempt.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            allow_rebinding(attempt)
             try:
                 attempt.bind((host, port))
             except (OSError, OverflowError):

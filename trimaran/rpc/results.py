@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import threading
 from enum import StrEnum
 from types import NoneType, UnionType
@@ -10,12 +9,12 @@ from typing import Any, Final, Literal, Union, get_args, get_origin
 
 import msgspec
 
+from trimaran.system.processes import hold_during_forks
+
 # msgspec 0.22 analyses a struct type on its first use, and a second thread that uses the type meanwhile crashes the
 # interpreter. A fork waits for the lock, so that the child inherits neither a held lock nor such a type.
 _convert_lock: Final = threading.Lock()
-os.register_at_fork(
-    before=_convert_lock.acquire, after_in_parent=_convert_lock.release, after_in_child=_convert_lock.release
-)
+hold_during_forks(_convert_lock)
 
 
 def convert_result(value: Any, value_type: Any) -> Any:

@@ -12,6 +12,7 @@ from pathlib import Path
 
 from trimaran.home import home_folder
 from trimaran.settings import environment_variable
+from trimaran.system.files import STDIN, STDOUT
 
 from .command_tree import COMMANDS
 
@@ -69,11 +70,11 @@ def expand_stdio_dashes(words: Sequence[str]) -> list[str]:
     changed = list(words)
     for index, (before, word) in enumerate(pairwise(words), start=1):
         if words[0] in ("share", "send") and word == "-" and before not in ("--name", "--message", "-m"):
-            changed[index] = "/dev/stdin"
+            changed[index] = str(STDIN)
         elif words[0] == "get" and word == "-" and before in ("-o", "--output"):
-            changed[index] = "/dev/stdout"
+            changed[index] = str(STDOUT)
         elif words[0] == "get" and word in ("-o-", "-o=-", "--output=-"):
-            changed[index] = "--output=/dev/stdout"
+            changed[index] = f"--output={STDOUT}"
     return changed
 
 

@@ -23,9 +23,10 @@ from trimaran.daemon.lifecycle import restart_daemon
 from trimaran.errors import Exit, TrimaranError, interrupted_error, usage_error
 from trimaran.hints import command_line, shell_line
 from trimaran.home import NO_HOME, has_tracker, is_started
-from trimaran.ownership import reject_foreign_owner
 from trimaran.settings import KEY_VARIABLES, key_in_environment
 from trimaran.spool import INPUT_DISCARDED
+from trimaran.system import processes
+from trimaran.system.ownership import reject_foreign_owner
 from trimaran_cli.client import release_daemons
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.output import Output, recorded_hints
@@ -57,7 +58,7 @@ _QUERIES = ("cat", "diff", "doctor", "list", "log", "ls", "netcheck", "report", 
 def main() -> NoReturn:
     if sys.getfilesystemencoding() != "utf-8":
         # In a Latin-1 locale, Python would read "Für Elise" from the disk as "FÃ¼r Elise", and publish that name.
-        os.execv(sys.executable, [sys.executable, "-X", "utf8", *sys.orig_argv[1:]])  # noqa: S606
+        processes.replace_process([sys.executable, "-X", "utf8", *sys.orig_argv[1:]], os.environ)
     # Python sets a closed stream (`2>&-`) to None, and /dev/null saves checking for that everywhere. A closed stdout
     # would lose the result, so `_run` rejects it instead.
     for name, mode in (("stdin", "r"), ("stderr", "w")):
@@ -155,7 +156,7 @@ def _report(error: BaseException, arguments: Sequence[str]) -> int:
         case SystemExit():
             return error.code if isinstance(error.code, int) else 0
         case BrokenPipeError():  # The reader of stdout, such as `head`, has exited.
-            _discard(1)
+            processes.discard_output(1)
             return Exit.UNEXPECTED
         case TrimaranError():
             shown = error
@@ -174,7 +175,7 @@ def _report(error: BaseException, arguments: Sequence[str]) -> int:
         if shown.hint and not isinstance(error, CycloptsError):
             _note_home(arguments)
     except BrokenPipeError:
-        _discard(2)
+        processes.discard_output(2)
     return int(shown.exit_code)
 
 
@@ -203,8 +204,3 @@ def _note_home(arguments: Sequence[str]) -> None:
 def _output(arguments: Sequence[str]) -> Output:
     """Return the output of a command line, without the parser, which may have failed."""
     return Output(json="--json" in arguments, quiet="--quiet" in arguments or "-q" in arguments)
-
-
-def _discard(descriptor: int) -> None:
-    """Redirect a descriptor to /dev/null, so that the final flush does not fail again."""
-    os.dup2(os.open(os.devnull, os.O_WRONLY), descriptor)

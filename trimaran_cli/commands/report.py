@@ -1,7 +1,6 @@
 from __future__ import annotations
 
 import os
-import platform
 import re
 import sys
 import tempfile
@@ -24,6 +23,8 @@ from trimaran.formatting import format_size, printable
 from trimaran.home import BACKGROUND_LOG, DAEMON_LOG, expand_path, lock_holder, tracker_folder
 from trimaran.safe_logs import redact_secrets
 from trimaran.settings import load_home_options
+from trimaran.system.files import create_file, open_regular_file
+from trimaran.system.machine import describe_system
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.output import Output
 
@@ -73,7 +74,8 @@ def report(
     else:
         path = str(expand_path(output))
         try:
-            descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+            with create_file(path) as new:
+                descriptor = os.dup(new.fileno())
         except OSError as error:
             raise usage_error(
                 f"{path} cannot be created: {error.strerror}.", "Name a new file with --output."
@@ -117,7 +119,7 @@ def _installation() -> dict[str, object]:
         "trimaran": __version__,
         "python": sys.version,
         "executable": sys.executable,
-        "platform": platform.platform(),
+        "platform": describe_system(),
         "packages": packages,
         "names_of_environment_variables": sorted(variables),
     }
@@ -175,16 +177,16 @@ def _recent_lines(path: Path) -> str:
     """Return the end of a log, which may begin in its rotated predecessor. Raises `OSError`."""
     data = b""
     for part in (path.with_name(f"{path.name}.1"), path):
-        with suppress(FileNotFoundError), open(part, "rb", opener=_open_without_following) as file:
+        # The home's owner, who may not be the caller, could have put a link or a pipe in the log's place.
+        with (
+            suppress(FileNotFoundError),
+            open_regular_file(str(part), follows_links=False) as log,
+            open(log, "rb", closefd=False) as file,
+        ):
             file.seek(max(0, part.stat().st_size - 2 * LOG_BYTES_MAX))
             data += file.read(2 * LOG_BYTES_MAX)
     # A secret that is cut off at its start is not recognized, so much more is redacted than is kept.
     return _redact(data.decode(errors="replace"))[-LOG_BYTES_MAX:]
-
-
-def _open_without_following(path: str, flags: int) -> int:
-    """Open a log. The home's owner, who may not be the caller, could have put a link or a pipe in its place."""
-    return os.open(path, flags | os.O_NOFOLLOW | os.O_NONBLOCK)
 
 
 def _format(content: object) -> str:

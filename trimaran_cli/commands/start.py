@@ -8,10 +8,10 @@ from typing import Annotated
 from cyclopts import Parameter
 
 from state_machine.schema.names import is_key_user
-from trimaran.daemon.autostart import has_autostart
 from trimaran.hints import LAPTOP_TRACKER_ADVICE, command_line, shell_line
 from trimaran.home import BACKGROUND_LOG, has_tracker
 from trimaran.reports import StartResult
+from trimaran.system.autostart import boot_command, has_autostart
 from trimaran_cli.commands.common.arguments import (
     AccountName,
     BasePort,
@@ -115,10 +115,8 @@ def _print_report(out: Output, report: StartResult, router_log: Path | None) -> 
         lines += _public_address_lines(report, router_log)
     if report.login_file is not None:
         lines.append(f"It starts at each login. Service file: {report.login_file}")
-        if sys.platform == "linux":
-            lines.append(
-                f"To start it at boot, without a login: {shell_line('loginctl', 'enable-linger', login_name())}"
-            )
+        if command := boot_command(login_name()):
+            lines.append(f"To start it at boot, without a login: {shell_line(*command)}")
     out.result(report, lines)
 
 

@@ -1,12 +1,11 @@
 from __future__ import annotations
 
-import os
-import sys
 import webbrowser
 from typing import Annotated
 
 from cyclopts import Parameter
 
+from trimaran.system import desktop
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 
 
@@ -27,10 +26,5 @@ def ui(
     """
     address = common.client.ui()
     common.output.result({"address": address}, f"Web UI: {address}")
-    if not print_only and _has_screen():
+    if not print_only and desktop.has_screen():  # Without a screen, Python would start a text-mode browser.
         webbrowser.open(address)
-
-
-def _has_screen() -> bool:
-    """Return whether a graphical display is available. Without one, Python would start a text-mode browser."""
-    return sys.platform == "darwin" or any(os.environ.get(name) for name in ("DISPLAY", "WAYLAND_DISPLAY"))

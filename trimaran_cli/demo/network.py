@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import signal
 import threading
 import time
 from collections.abc import Iterable
@@ -19,6 +18,7 @@ from trimaran.errors import TrimaranError, UnavailableError
 from trimaran.network.ports import free_port
 from trimaran.reports import DownloadResult, OnProgress, Progress, StartResult, Trackers
 from trimaran.settings import HomeOptions
+from trimaran.system import processes
 from trimaran_cli.client import CommandClient
 
 USERS = ("ana", "ben", "cho", "dan")
@@ -78,7 +78,7 @@ class Network:
 
     def kill_peer(self, user: str) -> None:
         """Kill the user's daemon with SIGKILL, and wait until it has exited."""
-        os.kill(self.peers[user].pid, signal.SIGKILL)
+        processes.kill(self.peers[user].pid)
         wait_for_exit(self.peers[user].pid)
 
     def create_group(self, group: str, owner: str, members: Iterable[str]) -> None:
@@ -104,7 +104,7 @@ class Network:
         """Kill the Raft leader with SIGKILL, and return its node id."""
         leader = self.status().leader
         node = next(node for node in self.cluster.nodes if node.id == leader)
-        os.kill(node.pid, signal.SIGKILL)
+        processes.kill(node.pid)
         return node.id
 
     def wait_for_election(self, old_leader: str) -> Trackers:

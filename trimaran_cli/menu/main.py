@@ -15,6 +15,7 @@ from rich.text import Text
 from trimaran.errors import TrimaranError
 from trimaran.formatting import printable
 from trimaran.hints import shell_line
+from trimaran.system.processes import HANGUP_SIGNALS
 from trimaran_cli.output import Output, recorded_errors
 from trimaran_cli.signals import signal_handlers
 
@@ -89,9 +90,8 @@ def _orderly_exit() -> AbstractContextManager[None]:
     def leave(*_: object) -> NoReturn:
         raise SystemExit(0)
 
-    return signal_handlers(
-        {signal.SIGTERM: leave, signal.SIGHUP: leave, signal.SIGINT: signal.default_int_handler}
-    )
+    handlers = dict.fromkeys((signal.SIGTERM, *HANGUP_SIGNALS), leave)
+    return signal_handlers({**handlers, signal.SIGINT: signal.default_int_handler})
 
 
 def _run_command(console: Console, questions: Questions, arguments: list[str], dispatch: Dispatch) -> None:

@@ -7,7 +7,6 @@ through this stream, so it must not be delayed by buffering.
 from __future__ import annotations
 
 import asyncio
-import socket
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Final
@@ -25,6 +24,7 @@ from cluster.service.service import Service
 from cluster.service.watch.history import HistoryGoneError
 from cluster.service.watch.hub import normalize_prefix
 from trimaran.network.abort import abort
+from trimaran.system.sockets import limit_unsent_bytes
 
 PREFIXES_MAX: Final = 256
 _HEARTBEAT_SECONDS_MAX: Final = 10.0  # Only a write detects that a client has disappeared.
@@ -51,8 +51,7 @@ class StreamSink:
         # Without this limit, the kernel buffers megabytes for a slow client, and revocations wait behind
         # them.
         with suppress(AttributeError, OSError):
-            connection = transport.get_extra_info("socket")
-            connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, SLICE_BYTES)
+            limit_unsent_bytes(transport.get_extra_info("socket"), SLICE_BYTES)
 
     async def send_until_end(self, response: web.StreamResponse) -> None:
         """Send the queue until the hub ends the stream. Raises ConnectionError."""

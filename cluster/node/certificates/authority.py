@@ -35,10 +35,10 @@ from cluster.api.certificate_authority import (
     utc_now,
 )
 from cluster.api.certificates import CA_NAME, NODE_URI, OPERATOR_URI, CertificateError, SSLInfo
-from cluster.api.durable_files import write_durably
 from cluster.api.logins import PUBLIC_CA
 from cluster.node.data_folder import DataFolder
 from cluster.service.authority import AuthorityError, Operator
+from trimaran.system.durable_files import write_durably
 
 CA_BEGIN = datetime(1970, 1, 1, tzinfo=UTC)
 """The start of a cluster's first CA. With a real date, a clock that was ahead would make the cluster unusable."""

@@ -21,10 +21,10 @@ from datetime import datetime
 from cluster.api import certificates
 from cluster.api.certificate_authority import utc_now
 from cluster.api.certificates import CertificateError
-from cluster.api.durable_files import write_durably
 from cluster.node.certificates import authority as tls
 from cluster.node.config import NodeConfig
 from cluster.service.authority import AuthorityError
+from trimaran.system.durable_files import write_durably
 
 _log = logging.getLogger("trimaran.renewal")
 

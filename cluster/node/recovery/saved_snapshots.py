@@ -13,7 +13,6 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from cluster.api.certificates import CertificateError, parse_certificate
-from cluster.api.durable_files import create_file, sync_all, sync_folder
 from cluster.api.snapshot_file import SnapshotDescription, SnapshotFile, SnapshotFileError, encode
 from cluster.client.client import TrackerClient
 from cluster.node.certificates.authority import ClusterAuthority
@@ -21,7 +20,9 @@ from cluster.node.errors import NodeConflictError, NodeError, SnapshotError
 from cluster.node.recovery.sealed_key import seal
 from trimaran.errors import UsageError
 from trimaran.hints import command_line
-from trimaran.ownership import reject_planted
+from trimaran.system.durable_files import sync_all, sync_folder
+from trimaran.system.files import create_file
+from trimaran.system.ownership import reject_planted
 
 SUFFIX = ".snapshot"
 PASSPHRASE_VARIABLE = "TRIMARAN_SNAPSHOT_PASSPHRASE"  # noqa: S105 - the name of a variable

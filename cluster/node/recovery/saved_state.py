@@ -6,7 +6,6 @@ either.
 
 from __future__ import annotations
 
-import fcntl
 import os
 from collections import Counter
 from collections.abc import Iterator, Sequence
@@ -28,6 +27,8 @@ from state_machine.machine import StateMachine
 from state_machine.queries import table_row_counts
 from state_machine.schema.timestamps import rfc3339
 from trimaran.hints import command_line
+from trimaran.system import locks
+from trimaran.system.files import open_for_reading
 
 
 class _RecoveringMachine(StateMachine):
@@ -170,9 +171,9 @@ def _no_running_node(folder: DataFolder) -> Iterator[None]:
     if not folder.lock.exists():
         yield
         return
-    descriptor = os.open(folder.lock, os.O_RDONLY)
+    descriptor = open_for_reading(folder.lock)
     try:
-        fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        locks.lock(descriptor, is_shared=True, waits=False)
         yield
     except BlockingIOError:
         raise NodeConflictError(

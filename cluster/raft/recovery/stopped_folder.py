@@ -29,6 +29,7 @@ from cluster.raft.storage.journal import Journal
 from cluster.raft.storage.journal_format import Identity, Replay
 from cluster.raft.storage.snapshot_format import is_snapshot, open_snapshot_file
 from cluster.raft.storage.snapshot_store import PIECE_BYTES, SnapshotStore
+from trimaran.system.files import open_for_reading
 
 
 @dataclass(slots=True)
@@ -149,10 +150,10 @@ class _ReadOnlyDisk:
 
     def open_append(self, name: str) -> FolderFile:
         path = self._folder / name
-        return _ReadOnlyFile(name, os.open(path if path.exists() else os.devnull, os.O_RDONLY | os.O_CLOEXEC))
+        return _ReadOnlyFile(name, open_for_reading(path if path.exists() else os.devnull))
 
     def open_read(self, name: str) -> FolderFile:
-        return _ReadOnlyFile(name, os.open(self._folder / name, os.O_RDONLY | os.O_CLOEXEC))
+        return _ReadOnlyFile(name, open_for_reading(self._folder / name))
 
     def remove(self, name: str) -> None:
         pass

@@ -36,6 +36,7 @@ from cluster.raft.transport.codec import (
 )
 from trimaran.network.abort import abort
 from trimaran.network.tls_buffers import use_large_tls_buffer
+from trimaran.system.sockets import limit_unacknowledged_time, probe_every_second
 
 _WRITE_BYTES = 256 * 1024
 
@@ -261,17 +262,8 @@ def prepare(descriptor: socket.socket, limits: TransportLimits) -> None:
     """Disable Nagle's algorithm, and enable TCP keepalives so that a dead host is detected even when idle."""
     descriptor.setblocking(False)
     descriptor.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    descriptor.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    for name, value in (
-        ("TCP_USER_TIMEOUT", int(limits.silence_seconds * 1000)),
-        ("TCP_KEEPIDLE", 1),
-        ("TCP_KEEPALIVE", 1),  # The macOS name for TCP_KEEPIDLE.
-        ("TCP_KEEPINTVL", 1),
-        ("TCP_KEEPCNT", max(1, round(limits.silence_seconds))),
-    ):
-        option = getattr(socket, name, None)  # Not every platform has every option.
-        if option is not None:
-            descriptor.setsockopt(socket.IPPROTO_TCP, option, value)
+    limit_unacknowledged_time(descriptor, int(limits.silence_seconds * 1000))
+    probe_every_second(descriptor, max(1, round(limits.silence_seconds)))
 
 
 def _fingerprint_of(transport: asyncio.Transport) -> str:

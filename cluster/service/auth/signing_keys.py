@@ -24,12 +24,12 @@ from typing import Final
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from cluster.api.durable_files import write_durably
 from cluster.api.tokens import Claims, sign_token
 from cluster.service.settings import ServiceSettings
 from state_machine.commands import AnyCommand, PutSigningKey, RetireSigningKey
 from state_machine.machine import StateMachine
 from state_machine.rules.token_lifetime import longest_token_lifetime_seconds
+from trimaran.system.durable_files import write_durably
 
 log = logging.getLogger("cluster.keys")
 

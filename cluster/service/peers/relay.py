@@ -23,7 +23,6 @@ from __future__ import annotations
 
 import asyncio
 import re
-import resource
 import secrets
 import socket
 from collections import defaultdict
@@ -38,6 +37,7 @@ from cluster.service.problems import ProblemError
 from cluster.service.settings import ServiceSettings
 from trimaran.network.acceptor import ConnectionSlots, client_network, unmap_ipv4, until_readable
 from trimaran.network.dialing import closed_on_error
+from trimaran.system.resource_limits import descriptor_limit
 from trimaran.tasks import TaskSet
 
 GREETING_SECONDS: Final = 3.0  # The timeout for the ClientHello or ticket on a new connection.
@@ -114,9 +114,8 @@ class Relay:
         self._users: defaultdict[str, _UserQuota] = defaultdict(lambda: _UserQuota(settings))
         # Each future resolves to the connection on which the target presents the ticket, and its source.
         self._pending_tickets: dict[str, asyncio.Future[tuple[socket.socket, t.SocketAddress]]] = {}
-        descriptors, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
         # A circuit uses two file descriptors. Leave most descriptors for the node's API clients.
-        connections_max = min(settings.relay_connections_max, max(1, descriptors // 16))
+        connections_max = min(settings.relay_connections_max, max(1, descriptor_limit() // 16))
         self._is_enabled = settings.relay_connections_max > 0
         self._slots: ConnectionSlots[_Circuit] = ConnectionSlots(max(1, connections_max))
         # The target of each open circuit. A circuit can outlive its target's control request.

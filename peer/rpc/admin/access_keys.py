@@ -15,7 +15,6 @@ from pathlib import Path
 import msgspec
 
 from cluster.api import types as t
-from cluster.api.durable_files import write_durably
 from cluster.api.invite_links import (
     InviteLink,
     LinkError,
@@ -40,6 +39,7 @@ from trimaran.home import saved_ca_path
 from trimaran.rpc.account import Account
 from trimaran.rpc.groups import Keys
 from trimaran.settings import HomeOptions
+from trimaran.system.durable_files import write_durably
 
 
 @handles(Keys.create)

@@ -19,7 +19,6 @@ from pathlib import Path
 
 from cluster.api import certificates
 from cluster.api.device import device_name
-from cluster.api.durable_files import write_durably
 from cluster.api.invite_links import InviteLink, ca_pin_from_pem
 from cluster.api.logins import new_login
 from cluster.api.types import GroupEntryResponse
@@ -41,6 +40,7 @@ from trimaran.hints import DEVICE_INVITE_HINT, command_line
 from trimaran.home import saved_ca_path
 from trimaran.reports import OnNote
 from trimaran.settings import HomeOptions, is_cluster_of_home
+from trimaran.system.durable_files import write_durably
 
 
 def matches_ca_pin(options: HomeOptions, link: InviteLink) -> bool:

@@ -14,7 +14,6 @@ from contextlib import suppress
 from typing import Final
 
 from cluster.api import types as t
-from cluster.api.durable_files import write_durably
 from cluster.api.invite_links import parse_invite_link
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError, Unavailable
@@ -33,6 +32,7 @@ from trimaran.hints import command_line
 from trimaran.home import has_tracker, tracker_folder
 from trimaran.reports import OnNote, TakeOverResult
 from trimaran.settings import load_home_options
+from trimaran.system.durable_files import write_durably
 
 VOTER_SECONDS_MAX: Final = 30.0
 POLL_SECONDS: Final = 0.2

@@ -13,7 +13,6 @@ from msgspec import Struct
 from peer.paths import conflict_original_path, path_in_share, permanent_copy_paths
 from peer.rpc.host import Host
 from peer.rpc.shares.new_paths import check_new_path
-from peer.storage.atomic import Tree, rename_new
 from peer.storage.index import Signature
 from peer.storage.trash import Trash
 from peer.sync.change_log import subject_of
@@ -23,6 +22,7 @@ from peer.sync.state.copies import LiveCopy
 from state_machine.schema.timestamps import rfc3339
 from trimaran.errors import DeniedError, NotFoundError
 from trimaran.reports import SyncFolder
+from trimaran.system.entries import Tree, rename_new
 
 log = logging.getLogger("trimaran.peer.sync")
 

@@ -13,7 +13,6 @@ from peer.rpc.shares.conflicts import change_files, keeping_private
 from peer.rpc.shares.new_paths import check_new_path
 from peer.rpc.shares.spooling import spool_upload
 from peer.storage import sqlite_files
-from peer.storage.atomic import PROCESS_UMASK, Tree, rename_new
 from peer.storage.trash import Trash, make_trash
 from peer.storage.unsafe_paths import reject_homes
 from peer.sync.private_paths import private_paths_of
@@ -25,6 +24,7 @@ from trimaran.errors import (
     NotFoundError,
     usage_error,
 )
+from trimaran.system.entries import PROCESS_UMASK, Tree, rename_new
 
 
 async def publishing_copy(host: Host, group: str, name: str) -> LiveCopy:

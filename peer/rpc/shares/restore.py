@@ -29,7 +29,6 @@ from peer.rpc.shares.history import last_states
 from peer.rpc.shares.versions import read_history
 from peer.session.engine import Engine
 from peer.sharing.publish import publish_manifest
-from peer.storage.atomic import remove_tree
 from peer.storage.index import FileStatus, Signature
 from peer.storage.trash import Origin, Trash, as_snapshot
 from peer.sync.planning.situation import Presence
@@ -48,6 +47,7 @@ from trimaran.formatting import format_names
 from trimaran.hints import command_line
 from trimaran.rpc.files import Files
 from trimaran.structs import convert_struct
+from trimaran.system.entries import remove_tree
 from trimaran.tasks import finish_in_thread
 from trimaran.values import parse_path_in_group, parse_shared_name, split_version
 

@@ -8,7 +8,6 @@ from dataclasses import dataclass
 from msgspec.structs import replace
 
 from peer.home.records import FolderConfig
-from peer.storage.atomic import Tree
 from peer.storage.index import ContentScope, TrashRow
 from peer.storage.plan import Policy, Selector, make_plan
 from peer.storage.store import Store
@@ -21,6 +20,7 @@ from peer.sync.scan.scanner import Scanner
 from peer.sync.state import metadata, transitions
 from peer.sync.state.copies import LiveCopy
 from trimaran.errors import ConflictError
+from trimaran.system.entries import Tree
 from trimaran.tasks import finish_in_thread
 
 

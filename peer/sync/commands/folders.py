@@ -12,7 +12,6 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cluster.api.durable_files import sync_folder
 from peer.errors import path_as_utf8
 from peer.home.records import FolderConfig, GroupKey, WorkingCopy
 from peer.paths import METADATA_FOLDER, is_housekeeping, may_overlap
@@ -37,8 +36,9 @@ from peer.tracker.agent import TrackerAgent
 from trimaran.errors import ConflictError, DeniedError, TrimaranError, UnfinishedError
 from trimaran.formatting import format_names
 from trimaran.hints import command_line
-from trimaran.ownership import resolve_trusted_links
 from trimaran.reports import SyncMode
+from trimaran.system.durable_files import sync_folder
+from trimaran.system.ownership import resolve_trusted_links
 from trimaran.tasks import finish_even_if_cancelled, wait_for_event
 
 LINK_POLL_SECONDS: Final = 2.0

@@ -38,8 +38,8 @@ from peer.sync.state.copies import LiveCopy, WorkingCopies, result_of_request
 from peer.sync.top_level.renames import Renames
 from peer.tracker.agent import TrackerAgent
 from trimaran.errors import TrimaranError, UnavailableError
-from trimaran.ownership import resolve_trusted_links
 from trimaran.reports import DownloadOptions, DownloadResult, OnProgress, Progress, State, SyncState
+from trimaran.system.ownership import resolve_trusted_links
 from trimaran.tasks import TaskSet, finish_even_if_cancelled
 
 PROGRESS_SECONDS: Final = 0.2  # Between reports while a download is young. The interval grows with its age.

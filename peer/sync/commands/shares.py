@@ -31,8 +31,8 @@ from peer.sync.top_level.renames import Renames
 from peer.tracker.agent import TrackerAgent
 from trimaran.errors import ConflictError, NotFoundError, TrimaranError, UnavailableError
 from trimaran.hints import command_line, shell_line
-from trimaran.ownership import resolve_trusted_links
 from trimaran.reports import OnProgress, ShareResult
+from trimaran.system.ownership import resolve_trusted_links
 from trimaran.tasks import finish_even_if_cancelled
 
 

@@ -1,16 +1,13 @@
 """The process of one run of a hook: its environment, its start and its outcome. All functions block.
 
-Each synced folder has a state file in the daemon's home, which the hook's `supervisor` locks and writes.
+Each synced folder has a state file in the daemon's home, which `hook_supervisor` locks and writes.
 """
 
 from __future__ import annotations
 
-import fcntl
 import os
 import shlex
-import signal
 import subprocess
-import sys
 import time
 from collections.abc import Mapping
 from contextlib import suppress
@@ -22,13 +19,15 @@ from msgspec import Struct
 
 from trimaran.errors import usage_error
 from trimaran.formatting import format_period, printable
-from trimaran.home import has_open_file
+from trimaran.system import locks, processes
+from trimaran.system.child_processes import start_hook
+from trimaran.system.files import open_for_update
+from trimaran.system.processes import has_open_file
 
 COMMAND_SECONDS_MAX: Final = 3600
 COMMAND_CHARS_MAX: Final = 10_000
 LINE_CHARS_MAX: Final = 150
 _RECORD_BYTES_MAX: Final = 1 << 16
-_SUPERVISOR: Final = Path(__file__).with_name("supervisor.py")
 _SERVICE_VARIABLES: Final = ("CREDENTIALS_DIRECTORY", "NOTIFY_SOCKET")  # systemd sets these for the daemon.
 
 
@@ -104,21 +103,11 @@ def start(
     The supervisor inherits the lock on `file`, so the file stays locked after this function closes it.
     """
     file.parent.mkdir(mode=0o700, exist_ok=True)
-    lock = os.open(file, os.O_RDWR | os.O_CREAT, 0o600)
+    lock = open_for_update(file)
     try:
-        fcntl.flock(lock, fcntl.LOCK_EX)  # Only `read_state` can hold the lock now, and only briefly.
+        locks.lock(lock)  # Only `read_state` can hold the lock now, and only briefly.
         os.ftruncate(lock, 0)
-        words = [str(_SUPERVISOR), str(lock), mark, str(COMMAND_SECONDS_MAX), command]
-        return subprocess.Popen(  # noqa: S603
-            [sys.executable, "-I", "-S", *words],
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.DEVNULL,
-            stderr=subprocess.DEVNULL,
-            cwd="/",
-            env=_environment(variables, folder),
-            pass_fds=[lock],
-            start_new_session=True,
-        )
+        return start_hook(lock, mark, COMMAND_SECONDS_MAX, command, _environment(variables, folder))
     finally:
         os.close(lock)
 
@@ -128,7 +117,7 @@ def read_state(file: Path) -> tuple[Run, bool]:
     run, is_locked = Run(), False
     with suppress(OSError, msgspec.DecodeError), file.open("rb") as opened:
         try:
-            fcntl.flock(opened, fcntl.LOCK_SH | fcntl.LOCK_NB)
+            locks.lock(opened.fileno(), is_shared=True, waits=False)
         except BlockingIOError:
             is_locked = True
         run = msgspec.json.decode(opened.read(_RECORD_BYTES_MAX), type=Run)
@@ -136,19 +125,10 @@ def read_state(file: Path) -> tuple[Run, bool]:
 
 
 def _has_lost_its_supervisor(run: Run) -> bool:
-    """Whether a run's process group has outlived its leader. If a leader exists, the id has been reused."""
+    """Whether a run's process group has outlived its leader."""
     is_open = run.pid > 1 and run.exit_code is None and not run.is_overdue
     is_recent = 0 <= time.time() - run.started_at < COMMAND_SECONDS_MAX
-    return is_open and is_recent and _exists(-run.pid) and not _exists(run.pid)
-
-
-def _exists(pid: int) -> bool:
-    """Return whether a process exists and can be signalled. A negative `pid` names a process group."""
-    try:
-        os.kill(pid, 0)
-    except OSError:
-        return False
-    return True
+    return is_open and is_recent and processes.has_outlived_leader(run.pid)
 
 
 def end(file: Path, grace_seconds: float = 5.0) -> None:
@@ -167,8 +147,9 @@ def end(file: Path, grace_seconds: float = 5.0) -> None:
         is_late = time.monotonic() > deadline
         is_signal_due = run.pid > 1 and (is_late or not pid)
         if is_signal_due and (has_open_file(run.pid, file) or _has_lost_its_supervisor(run)):
+            pid = run.pid
             with suppress(OSError):
-                os.killpg(pid := run.pid, signal.SIGKILL if is_late else signal.SIGTERM)
+                processes.stop_group(pid, kills=is_late)
         if is_late:
             return
         time.sleep(0.02)

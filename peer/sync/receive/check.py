@@ -17,13 +17,14 @@ from typing import Final
 
 from peer.download.download import Download
 from peer.download.space import DiskSpace
-from peer.storage.atomic import reflink, remove_tree
-from peer.storage.store import open_regular_file
 from peer.storage.threads import OnRead
 from peer.sync.exec_hooks.hooks import Hooks
 from peer.sync.receive.job import UpdateJob, Work
 from trimaran.errors import ConflictError
 from trimaran.reports import State
+from trimaran.system.entries import remove_tree
+from trimaran.system.file_systems import reflink
+from trimaran.system.files import open_regular_file
 from trimaran.tasks import KeyedLocks, finish_in_thread
 
 # After these errors, the same version is not tried again until the daemon restarts or the folder is added
@@ -84,7 +85,7 @@ class Checker:
 
 def _copy_file(source: Path, target: Path, require_space: Callable[[int], None], on_read: OnRead) -> None:
     """Copy a file, as a reflink if the file system supports that."""
-    with open_regular_file(str(source), flags=os.O_NOFOLLOW) as file:
+    with open_regular_file(str(source), follows_links=False) as file:
         if reflink(file, target):
             return
         require_space(os.fstat(file).st_size)

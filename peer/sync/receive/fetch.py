@@ -13,11 +13,12 @@ from peer.home.records import PathIssue
 from peer.manifest import Manifest
 from peer.sharing.offers import Offers
 from peer.storage.index import disk_bytes
-from peer.storage.staging import allocated_bytes, file_system_id
+from peer.storage.staging import allocated_bytes
 from peer.storage.store import Store
 from peer.sync.receive.job import UpdateJob, Work, unplaced_content
 from peer.sync.state import transitions
 from peer.sync.state.copies import WorkingCopies
+from trimaran.system.file_systems import file_system_id
 
 
 @dataclass(eq=False)

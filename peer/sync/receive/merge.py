@@ -27,7 +27,7 @@ from peer.paths import (
     path_in_share,
     with_ancestors,
 )
-from peer.storage import atomic, sqlite_files
+from peer.storage import sqlite_files
 from peer.storage.ignores import is_rule_file
 from peer.storage.index import ContentScope, FileStatus, Row, TrashReason
 from peer.storage.plan import (
@@ -66,6 +66,7 @@ from peer.sync.state import folder_settings
 from peer.sync.state.copies import WorkingCopies
 from trimaran.errors import NoSpaceError, NotFoundError
 from trimaran.formatting import format_count
+from trimaran.system import entries
 
 
 @dataclass(eq=False)
@@ -140,7 +141,7 @@ class Merger:
         Some guards need a plan to examine, so a second plan is made if they reject anything.
         """
         copy, store = job.copy, self._store
-        with atomic.Tree(copy.folder) as tree:
+        with entries.Tree(copy.folder) as tree:
             reads_all = job.request is not None and not job.outdated_plans
             look = DiskInspector(tree, copy, rows, store, on_read, reads_all=reads_all)
             blocked = guards.skipped_paths(job, wanted, rows)
@@ -257,7 +258,7 @@ class Merger:
             if (entry := base.find(path_in_share(path))) and entry.file_hash != row.content
         }
 
-    def _changes_to_revert(self, job: UpdateJob, tree: atomic.Tree, wanted: Tree) -> LocalChanges:
+    def _changes_to_revert(self, job: UpdateJob, tree: entries.Tree, wanted: Tree) -> LocalChanges:
         """Return what a mirror needs to revert local changes: the untracked paths and the hook's output.
 
         If the version is unchanged, the result also tells how often each path has been trashed, so that the

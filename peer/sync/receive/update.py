@@ -22,7 +22,6 @@ from peer.download.errors import ShortageError
 from peer.home.records import FolderConfig, Tally
 from peer.storage.index import Signature
 from peer.storage.plan import Policy
-from peer.storage.staging import file_system_id
 from peer.storage.store import Store
 from peer.sync import errors
 from peer.sync.planning.situation import Discard, Get, Situation, Update
@@ -36,6 +35,7 @@ from peer.sync.scan.scanner import Scanner
 from peer.sync.state import metadata, transitions
 from peer.sync.state.copies import LiveCopy, WorkingCopies
 from trimaran.errors import ConflictError, TrimaranError
+from trimaran.system.file_systems import file_system_id
 from trimaran.tasks import finish_in_thread
 
 # The errors which suggest that a disk was unmounted or disconnected.

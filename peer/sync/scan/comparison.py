@@ -29,7 +29,7 @@ from peer.paths import (
     with_ancestors,
 )
 from peer.storage import sqlite_files
-from peer.storage.atomic import Tree, stores_executable_bit
+from peer.storage.file_modes import stores_executable_bit
 from peer.storage.hasher import ctime_to_record
 from peer.storage.ignores import IGNORED, is_rule_file
 from peer.storage.index import ContentScope, FileStatus, Index, Row, Signature
@@ -49,6 +49,7 @@ from peer.sync.private_paths import (
 from peer.sync.state.local_state import Change, Observation
 from peer.sync.state.metadata import is_disk_unavailable
 from trimaran.errors import TrimaranError
+from trimaran.system.entries import Tree
 
 _OTHER_SPELLING: Final = PathIssue(
     "other-spelling",

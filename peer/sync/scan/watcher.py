@@ -23,7 +23,6 @@ from peer.home.records import FolderConfig, WorkingCopy
 from peer.paths import covering_path, is_internal_name, parent_of
 from peer.settings import Timings
 from peer.storage import sqlite_files
-from peer.storage.atomic import reports_all_changes
 from peer.storage.plan import Selector
 from peer.supervision.stacks import idle
 from peer.supervision.supervisor import Supervisor
@@ -31,6 +30,7 @@ from peer.supervision.watchdog import ALL_FOLDERS
 from peer.sync.scan.scanner import Scanner
 from peer.sync.state.copies import WorkingCopies
 from trimaran.network.backoff import backoff_seconds
+from trimaran.system.file_systems import reports_all_changes
 from trimaran.tasks import cancel_and_wait, finish_even_if_cancelled, wait_for_event
 
 log = logging.getLogger("trimaran.peer.sync")

@@ -29,7 +29,6 @@ from peer.download.downloads import Downloads
 from peer.home.records import FolderConfig, GetRequest, GroupKey, PathIssue, ShareRequest, WorkingCopy
 from peer.paths import may_overlap, parent_of, path_in_share
 from peer.sharing.offers import Offers
-from peer.storage.atomic import remove_tree
 from peer.storage.index import RowChanges
 from peer.storage.plan import Selector
 from peer.storage.store import Store
@@ -43,6 +42,7 @@ from peer.tracker.agent import TrackerAgent
 from peer.tracker.group_view import GroupView, GroupViews, Position
 from trimaran.errors import ConflictError, TrimaranError
 from trimaran.reports import OnProgress
+from trimaran.system.entries import remove_tree
 from trimaran.tasks import KeyedLocks, TaskSet, finish_in_thread
 
 log = logging.getLogger("trimaran.peer.sync")

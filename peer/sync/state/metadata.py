@@ -17,7 +17,7 @@ from peer.paths import METADATA_FOLDER, staging_name
 from peer.sync.state import transitions
 from peer.sync.state.copies import LiveCopy
 from peer.sync.state.folder_settings import has_content
-from trimaran.ownership import make_own_folder
+from trimaran.system.ownership import make_own_folder
 
 
 def choose_place(path: Path, folder: FolderConfig | None) -> MetadataPlace:

@@ -19,14 +19,15 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from cluster.api.durable_files import write_durably
 from peer.home.records import FolderConfig, WorkingCopy
 from peer.paths import METADATA_FOLDER, is_housekeeping, path_in_share
-from peer.storage.atomic import remove_tree, stores_executable_bit
+from peer.storage.file_modes import stores_executable_bit
 from peer.storage.index import Index, Signature
 from peer.storage.store import Store
 from peer.sync.state import transitions
 from peer.sync.state.copies import LiveCopy
+from trimaran.system.durable_files import write_durably
+from trimaran.system.entries import remove_tree
 
 
 def marker_path(copy: WorkingCopy, folder: FolderConfig) -> Path:

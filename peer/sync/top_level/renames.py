@@ -10,11 +10,9 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from cluster.api.durable_files import sync_open_folder
 from peer.home.records import WorkingCopy
 from peer.paths import conflict_copy_paths, conflict_label
 from peer.storage import sqlite_files
-from peer.storage.atomic import Tree, rename_new
 from peer.storage.index import TrashRow
 from peer.storage.store import Store
 from peer.storage.trash import Trash
@@ -28,6 +26,8 @@ from peer.sync.state import folder_settings, transitions
 from peer.sync.state.copies import LiveCopy, WorkingCopies
 from peer.sync.state.metadata import is_disk_unavailable
 from trimaran.errors import ConflictError, TrimaranError
+from trimaran.system.durable_files import sync_open_folder
+from trimaran.system.entries import Tree, rename_new
 from trimaran.tasks import finish_even_if_cancelled, finish_in_thread
 
 log = logging.getLogger("trimaran.peer.sync")

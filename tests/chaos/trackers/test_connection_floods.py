@@ -14,8 +14,8 @@ from testkit.logins import log_in, make_login
 from testkit.peers.processes import PASSWORD
 from testkit.trackers.processes import Trackers
 from testkit.waiting import until
-from trimaran.network.descriptors import raise_descriptor_limit
 from trimaran.network.http_connection import MEMORY_BYTES_PER_CONNECTION
+from trimaran.system.resource_limits import raise_descriptor_limit
 
 MEMORY_BYTES = 512 << 20
 CONNECTIONS = 400  # More than fit into `MEMORY_BYTES`.

@@ -25,10 +25,10 @@ from cluster.api.certificate_authority import (
     utc_now,
 )
 from cluster.api.certificates import CertificateError
-from cluster.api.durable_files import write_durably
 from cluster.client.trusted_ca import TrustedCa
 from cluster.node.certificates import authority as tls
 from cluster.node.certificates.authority import ClusterAuthority
+from trimaran.system.durable_files import write_durably
 
 HANDSHAKE_ERRORS = (ssl.SSLError, ConnectionError, asyncio.IncompleteReadError, OSError)
 

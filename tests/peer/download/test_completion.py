@@ -12,13 +12,13 @@ from typing import Any
 import pytest
 
 from peer.storage import update
-from peer.storage.atomic import DirEntryRef, exchange, remove_tree, rename_new
 from peer.storage.index import Index
 from peer.storage.trash import TRASH
 from testkit.files import corrupt, names, paths_below, read
 from testkit.peers.devices import Device, Devices, fails
 from trimaran.errors import Exit, TrimaranError
 from trimaran.reports import Progress, State
+from trimaran.system.entries import DirEntryRef, exchange, remove_tree, rename_new
 
 
 @pytest.fixture(autouse=True)

@@ -13,12 +13,12 @@ from pathlib import Path
 
 import pytest
 
-from peer.storage.atomic import Tree, rename_new
 from peer.storage.staging import Staging
 from testkit.files import corrupt, disk_space, names
 from testkit.peers.devices import Device, Devices, fails, fast
 from trimaran.errors import Exit, TrimaranError
 from trimaran.reports import Progress, State
+from trimaran.system.entries import Tree, rename_new
 
 needs_root = pytest.mark.skipif(
     os.geteuid() != 0 or sys.platform != "linux", reason="mounting a disk needs root"
@@ -197,7 +197,7 @@ def test_downloads_work_without_hard_links(
     def no_link(*_: object, **__: object) -> None:
         raise PermissionError(errno.EPERM, os.strerror(errno.EPERM))
 
-    monkeypatch.setattr("peer.storage.atomic._rename", lambda *_: False)
+    monkeypatch.setattr("trimaran.system.entries._rename", lambda *_: False)
     monkeypatch.setattr(os, "link", no_link)
     source = tmp_path / "source"
     if kind == "file":

@@ -18,7 +18,6 @@ import pytest
 from cluster.api.types import SwarmPeer
 from peer.home.home import Home
 from peer.home.state_db import StateDatabase
-from peer.storage.atomic import remove_tree
 from peer.storage.index import Index
 from peer.storage.staging import Staging
 from peer.sync.state import transitions
@@ -28,6 +27,7 @@ from testkit.tls import ca_file
 from testkit.waiting import until
 from trimaran.errors import DeniedError, Exit, TrimaranError
 from trimaran.reports import State
+from trimaran.system.entries import remove_tree
 
 GET = """
 import asyncio, sys

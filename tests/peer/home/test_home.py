@@ -12,7 +12,6 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from cluster.api.durable_files import write_durably
 from peer.home.home import Home
 from peer.home.records import FolderConfig, GroupKey, WorkingCopy
 from peer.home.state_db import StateDatabase
@@ -20,6 +19,7 @@ from peer.paths import staging_name
 from testkit import files
 from testkit.forked_cli import fork_or_spawn
 from trimaran.errors import Exit, TrimaranError
+from trimaran.system.durable_files import write_durably
 
 
 def full(database: StateDatabase, is_full: bool) -> None:

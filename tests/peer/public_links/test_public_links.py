@@ -23,7 +23,6 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 from yarl import URL
 
-from cluster.api.durable_files import write_durably
 from cluster.api.types import FileView
 from peer.manifest import Manifest
 from peer.public_links.links import PublicLinks
@@ -37,6 +36,7 @@ from testkit.waiting import HANG_SECONDS, eventually, until
 from trimaran.errors import Exit, TrimaranError
 from trimaran.formatting import format_size, format_time
 from trimaran.reports import PublicLinkInfo
+from trimaran.system.durable_files import write_durably
 from trimaran.tasks import cancel_and_wait
 
 NAME = "schön & <b>gut<b> 100%.bin"

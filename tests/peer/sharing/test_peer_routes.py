@@ -27,7 +27,6 @@ from one_seeder import PIECE, piece_server
 
 from cluster.api import certificates
 from cluster.api.certificate_authority import PeerAuthority
-from cluster.api.durable_files import write_durably
 from cluster.api.tokens import Claims, VerifyingKey, sign_token
 from cluster.node.certificates.authority import ClusterAuthority
 from peer.sharing.server import MANIFESTS_PER_USER_MAX, PieceServer
@@ -36,6 +35,7 @@ from peer.swarm.messages import ListsBody, NextBody, PagesBody
 from peer.swarm.swarm import Swarm
 from testkit.peers.piece_requester import WHOLE_PIECE, chunks_in
 from testkit.waiting import until
+from trimaran.system.durable_files import write_durably
 
 NOWHERE = "0" * 64
 EPOCH = 100

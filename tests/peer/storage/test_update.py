@@ -14,8 +14,6 @@ from pathlib import Path
 import pytest
 
 from peer.paths import conflict_original_path
-from peer.storage import atomic
-from peer.storage.atomic import DirEntryRef, Tree, rename_new
 from peer.storage.index import ContentScope, TrashReason
 from peer.storage.plan import Policy
 from peer.storage.switch import switch
@@ -23,6 +21,8 @@ from peer.storage.trash import TRASH, location
 from peer.storage.update import recover
 from testkit.peers.manifests import Content, Shared, read_content, write_content
 from testkit.peers.receiver import CREW, LABEL, Killed, Receiver, before_each_call, kill_at
+from trimaran.system import entries
+from trimaran.system.entries import DirEntryRef, Tree, rename_new
 
 OLD: Content = {
     "same": b"same", "changed": b"old", "edited": b"old edited", "dropped": b"dropped", "link": "same",
@@ -40,7 +40,7 @@ def renames(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> 
     """Run with and without rename flags, which network file systems lack. Disable fsync for speed."""
     monkeypatch.setattr(os, "fsync", lambda _: None)
     if request.param == "no flags":
-        monkeypatch.setattr(atomic, "_rename", lambda *_: False)
+        monkeypatch.setattr(entries, "_rename", lambda *_: False)
     return str(request.param)
 
 

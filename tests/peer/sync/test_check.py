@@ -11,12 +11,12 @@ from pathlib import Path
 import pytest
 
 from peer.storage import switch
-from peer.storage.atomic import DirEntryRef
 from testkit.files import disk_space, names, random_file, read, write
 from testkit.peers.devices import Device, Devices, fails, fast
 from testkit.waiting import eventually, until
 from trimaran.errors import UnfinishedError
 from trimaran.reports import Rollout
+from trimaran.system.entries import DirEntryRef
 
 FIRST = {"config": b"same", "weights/a": b"good", "weights/b": b"dropped"}
 SECOND = {"config": b"same", "weights/a": b"good too"}

@@ -10,11 +10,11 @@ from unittest.mock import Mock
 import pytest
 
 from peer.storage import update
-from peer.storage.atomic import DirEntryRef, rename_in_use
 from testkit.files import arrives, write
 from testkit.peers.devices import Devices, fast
 from testkit.waiting import eventually, until
 from trimaran.reports import SyncState
+from trimaran.system.entries import DirEntryRef, rename_in_use
 
 
 @pytest.mark.parametrize("is_applied", [True, False])

@@ -20,7 +20,6 @@ from cluster.client.errors import UnknownOutcome
 from peer.chunks import chunk_file
 from peer.manifest import FileEntry
 from peer.storage import update
-from peer.storage.atomic import DirEntryRef, rename_new
 from peer.storage.index import Index
 from peer.strategy import file_order
 from peer.swarm.pieces import _encoded_list
@@ -30,6 +29,7 @@ from testkit.peers.devices import Device, Devices, fails, fast
 from testkit.trackers.in_memory import reachable, unreachable
 from testkit.waiting import until
 from trimaran.reports import State, SyncState
+from trimaran.system.entries import DirEntryRef, rename_new
 from trimaran.tasks import finish_even_if_cancelled
 
 MIB = 1 << 20

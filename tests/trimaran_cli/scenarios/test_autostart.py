@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from trimaran.daemon.autostart import disable_autostart, enable_autostart, install_launcher
+from trimaran.system.autostart import disable_autostart, enable_autostart, install_launcher
 
 
 @pytest.fixture(autouse=True)

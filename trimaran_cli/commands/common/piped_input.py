@@ -13,13 +13,12 @@ from typing import BinaryIO
 
 from peer.paths import PathError, check_share_name
 from trimaran.errors import usage_error
-
-STDIN = Path("/dev/stdin")  # `expand_stdio_dashes` substitutes this path for `-`.
+from trimaran.system.files import STDIN, is_own_descriptor
 
 
 def is_stream(path: Path) -> bool:
     """Return whether a path is a descriptor of this process, such as stdin or `<(...)`, which the daemon cannot open."""
-    return path == STDIN or path.parent in (Path("/dev/fd"), Path("/proc/self/fd"))
+    return is_own_descriptor(path)
 
 
 @contextmanager

@@ -4,14 +4,12 @@ from __future__ import annotations
 
 import codecs
 import errno
-import fcntl
 import os
 import select
 import stat
 import sys
 from collections.abc import Sequence
 from contextlib import suppress
-from pathlib import Path
 from typing import Annotated
 
 from cyclopts import Parameter
@@ -20,6 +18,7 @@ from trimaran.errors import Exit, TrimaranError, usage_error
 from trimaran.formatting import format_size
 from trimaran.hints import command_line
 from trimaran.reports import Discovery, Entry, Progress, State
+from trimaran.system.files import enlarge_pipe
 from trimaran.values import Source, classify_source
 from trimaran_cli.client import CommandClient
 from trimaran_cli.commands.common.discovery import NO_DISCOVERY_OPTIONS, DiscoveryOptions
@@ -33,7 +32,6 @@ PIPE_BYTES = 1 << 20  # The default pipe buffer of 64 KiB causes 16 times as man
 _ESCAPED = {
     code: f"\\x{code:02x}" for code in (*range(0x20), *range(0x7F, 0xA0)) if chr(code) not in "\t\n\r"
 }
-STDOUT = Path("/dev/stdout")  # `expand_stdio_dashes` substitutes this path for `-`.
 
 
 def cat(
@@ -115,9 +113,8 @@ class _Stdout:
         self._done_bytes = 0  # This counts only the current entry.
         self.written_bytes = 0
         self._decoder = codecs.getincrementaldecoder("utf-8")("backslashreplace")
-        if sys.platform == "linux":
-            with suppress(OSError):  # Stdout may not be a pipe.
-                fcntl.fcntl(sys.stdout, fcntl.F_SETPIPE_SZ, PIPE_BYTES)
+        with suppress(OSError):  # Stdout may have no descriptor.
+            enlarge_pipe(sys.stdout.fileno(), PIPE_BYTES)
 
     def begin(self, entry: Entry) -> None:
         self._entry, self._done_bytes = entry, 0

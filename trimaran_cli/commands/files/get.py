@@ -15,6 +15,7 @@ from trimaran.errors import Exit, TrimaranError, usage_error
 from trimaran.formatting import format_count, format_duration, format_names, format_rate, format_size
 from trimaran.hints import command_line
 from trimaran.reports import Discovery, DownloadOptions, DownloadResult, TorrentResult
+from trimaran.system.files import STDOUT
 from trimaran.values import (
     Source,
     classify_source,
@@ -30,7 +31,7 @@ from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.output import Output, peer_label
 from trimaran_cli.progress import ProgressDisplay
 
-from .cat import STDOUT, write_to_stdout
+from .cat import write_to_stdout
 
 CALLS_MAX = 200  # The limit on concurrent downloads. Each needs a thread and a socket.
 

@@ -9,7 +9,6 @@ from typing import Annotated, Any
 
 from cyclopts import Parameter
 
-from cluster.api.durable_files import write_durably
 from cluster.node.config import parse_config
 from cluster.node.data_folder import DataFolder
 from cluster.node.recovery import new_cluster
@@ -24,7 +23,8 @@ from trimaran.errors import ConflictError, usage_error
 from trimaran.formatting import format_time
 from trimaran.hints import command_line
 from trimaran.home import expand_path, has_tracker, saved_ca_path, tracker_folder
-from trimaran.ownership import reject_foreign_owner
+from trimaran.system.durable_files import write_durably
+from trimaran.system.ownership import reject_foreign_owner
 from trimaran.wall_clock import unix_ms
 from trimaran_cli.commands.common.arguments import DataDir, NodeHttp, NodeRaft, Yes
 from trimaran_cli.commands.common.prompts import confirm

@@ -12,7 +12,9 @@ import os
 import plistlib
 import re
 import shlex
+import socket
 import sys
+from contextlib import suppress
 from pathlib import Path
 
 # A service starts in the user's home directory, which may contain downloads. With -E and -P, Python imports only
@@ -88,6 +90,19 @@ def disable_autostart(home: Path) -> None:
 
 def has_autostart(home: Path) -> bool:
     return _service_file(home).exists()
+
+
+def boot_command(user: str) -> list[str]:
+    """Return the command that makes a user's services start at boot, without a login. It is empty if there is none."""
+    return ["loginctl", "enable-linger", user] if sys.platform == "linux" else []
+
+
+def notify_service_manager(state: str) -> None:
+    """Send `state` to systemd (sd_notify(3)). Does nothing when systemd did not start this process."""
+    address = os.environ.get("NOTIFY_SOCKET", "")
+    if address.startswith(("/", "@")):
+        with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notifier, suppress(OSError):
+            notifier.sendto(state.encode(), address.replace("@", "\0", 1))
 
 
 def install_launcher(home: Path) -> Path:

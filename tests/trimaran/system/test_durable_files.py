@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from cluster.api.durable_files import sync_all, sync_data, write_durably
+from trimaran.system.durable_files import sync_all, sync_data, write_durably
 
 
 @pytest.mark.parametrize("sync", [sync_data, sync_all])

@@ -10,7 +10,9 @@ import fcntl
 import os
 import secrets
 from pathlib import Path
-from typing import BinaryIO, Final
+from typing import Final
+
+from trimaran.system.files import create_file
 
 _DROP_CACHE: Final = getattr(os, "POSIX_FADV_DONTNEED", 0)
 
@@ -25,6 +27,14 @@ def sync_all(descriptor: int) -> None:
     """Flush an open file or directory to disk, including its metadata (fsync)."""
     if not _full_fsync(descriptor):
         os.fsync(descriptor)
+
+
+def sync_to_drive(descriptor: int) -> None:
+    """Write an open file to the drive, which may keep it in a volatile cache until the next `sync_all`.
+
+    On macOS this is far cheaper than `sync_all`, so use it for each file of a batch.
+    """
+    os.fsync(descriptor)
 
 
 def _full_fsync(descriptor: int) -> bool:
@@ -47,11 +57,6 @@ def drop_cache(descriptor: int) -> None:
     """Evict a synced file from the page cache, so that the next read hits the disk. Does nothing on macOS."""
     if hasattr(os, "posix_fadvise"):
         os.posix_fadvise(descriptor, 0, 0, _DROP_CACHE)
-
-
-def create_file(path: Path, mode: int = 0o600) -> BinaryIO:
-    """Open a new file for writing, which by default only its owner can read. Raises OSError if the path exists."""
-    return os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb")
 
 
 def write_durably(path: Path, data: bytes, *, mode: int = 0o644) -> None:

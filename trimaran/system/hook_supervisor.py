@@ -1,4 +1,4 @@
-"""The process that runs a hook once. `hook_process.py` starts it as the leader of a process group.
+"""The process that runs a hook once. `start_hook` starts it as the leader of a process group.
 
 It survives a killed daemon. It holds the lock on a state file until the command ends, and then writes the
 outcome into that file, so the next daemon knows whether a hook is still running and how it ended. It keeps

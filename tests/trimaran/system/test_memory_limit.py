@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from cluster.api.memory_limit import memory_limit_bytes
+from trimaran.system.resource_limits import memory_limit_bytes
 
 
 @pytest.mark.parametrize(

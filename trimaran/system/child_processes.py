@@ -9,10 +9,14 @@ from __future__ import annotations
 
 import os
 import site
+import subprocess
 import sys
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import TypedDict
+from typing import BinaryIO, Final, TypedDict
+
+# The intermediate process of `start_detached`. A fork without exec would be unsafe with Apple's frameworks.
+_SPAWN_AND_EXIT: Final = "import os, sys; os.posix_spawn(sys.argv[1], sys.argv[1:], os.environ)"
 
 
 class ChildOptions(TypedDict):
@@ -49,3 +53,43 @@ def child_options(environment: Mapping[str, str] | None = None) -> ChildOptions:
         absolute = [entry for entry in python_path.split(os.pathsep) if entry.startswith("/")]
         variables["PYTHONPATH"] = os.pathsep.join(dict.fromkeys([*installed, package_root, *absolute]))
     return ChildOptions(cwd="/", env=variables, start_new_session=True)
+
+
+def start_detached(
+    command: Sequence[str],
+    stdin: bytes,
+    stderr: BinaryIO,
+    environment: Mapping[str, str] | None,
+    timeout_seconds: float,
+) -> bytes:
+    """Start a process that is no child of this one, and return what it writes before it closes its standard output.
+
+    The calling program therefore neither has to reap it, nor finds it among its children. Raises
+    `subprocess.TimeoutExpired`, and the process then keeps running.
+    """
+    return subprocess.run(  # noqa: S603 - the caller's own module
+        [sys.executable, "-I", "-S", "-c", _SPAWN_AND_EXIT, *command],
+        input=stdin,
+        stdout=subprocess.PIPE,
+        stderr=stderr,
+        timeout=timeout_seconds,
+        check=False,
+        **child_options(environment),
+    ).stdout
+
+
+def start_hook(
+    lock: int, mark: str, seconds_max: int, command: str, environment: Mapping[str, str]
+) -> subprocess.Popen[bytes]:
+    """Run a shell command under `hook_supervisor`, which leads a new process group, and inherits the locked file."""
+    words = [str(Path(__file__).with_name("hook_supervisor.py")), str(lock), mark, str(seconds_max), command]
+    return subprocess.Popen(  # noqa: S603
+        [sys.executable, "-I", "-S", *words],
+        stdin=subprocess.DEVNULL,
+        stdout=subprocess.DEVNULL,
+        stderr=subprocess.DEVNULL,
+        cwd="/",
+        env=environment,
+        pass_fds=[lock],
+        start_new_session=True,
+    )

@@ -1,0 +1,97 @@
+"""TCP options that not every system has. A function that sets one does nothing where it is missing."""
+
+from __future__ import annotations
+
+import os
+import select
+import socket
+import struct
+import sys
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+# Linux's socket tables, each with the prefix that it puts before an IPv4 address (RFC 4291, 2.5.5.2).
+_SOCKET_TABLES: Final = (("/proc/net/tcp", b""), ("/proc/net/tcp6", bytes(10) + b"\xff\xff"))
+_TABLE_READS_MAX: Final = 3  # A read can miss a socket while other sockets are being closed.
+# SO_LINGER with a zero timeout makes `close` send a TCP reset.
+_LINGER_RESET: Final = struct.pack("ii", 1, 0)
+
+
+def limit_unsent_bytes(opened: socket.socket, size_bytes: int) -> None:
+    """Keep the kernel from buffering much more than this beyond what the network is carrying."""
+    _set_tcp_option(opened, "TCP_NOTSENT_LOWAT", size_bytes)
+
+
+def limit_unacknowledged_time(opened: socket.socket, timeout_ms: int) -> None:
+    """Let the kernel close the connection if the other side takes no data for this long (RFC 5482)."""
+    _set_tcp_option(opened, "TCP_USER_TIMEOUT", timeout_ms)
+
+
+def probe_every_second(opened: socket.socket, probes_max: int) -> None:
+    """Enable TCP keepalives, which close an idle connection after this many unanswered probes."""
+    opened.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    _set_tcp_option(opened, "TCP_KEEPIDLE", 1)
+    _set_tcp_option(opened, "TCP_KEEPALIVE", 1)  # The macOS name for TCP_KEEPIDLE.
+    _set_tcp_option(opened, "TCP_KEEPINTVL", 1)
+    _set_tcp_option(opened, "TCP_KEEPCNT", probes_max)
+
+
+def _set_tcp_option(opened: socket.socket, name: str, value: int) -> None:
+    if (option := getattr(socket, name, None)) is not None:
+        opened.setsockopt(socket.IPPROTO_TCP, option, value)
+
+
+def reset_on_close(opened: socket.socket) -> None:
+    """Make `close` discard the unsent data, and send a TCP reset."""
+    opened.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _LINGER_RESET)
+
+
+def allow_rebinding(opened: socket.socket) -> None:
+    """Let a socket bind to a port on which closed connections still linger, but on which nobody listens."""
+    opened.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+
+
+def share_port(opened: socket.socket) -> tuple[str, int]:
+    """Let other sockets of this user bind to a socket's local address, and return that address."""
+    allow_rebinding(opened)
+    opened.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+    host, port, *_ = opened.getsockname()
+    return host, port
+
+
+def is_closed_by_remote(opened: socket.socket) -> bool:
+    """Return whether the remote side has closed the socket, even if unread data remains. Only Linux can tell."""
+    if not hasattr(select, "POLLRDHUP"):
+        return False
+    poll = select.poll()
+    poll.register(opened, select.POLLRDHUP)
+    return bool(poll.poll(0))
+
+
+def is_same_user(client: tuple[str, int], server: tuple[str, int]) -> bool:
+    """Return whether the client's socket belongs to the OS user who runs this process.
+
+    `client` and `server` are the (IP address, port) endpoints of a local TCP connection. On Linux the
+    owner comes from the socket tables in proc_net(5), and an unknown owner gives False. On other systems
+    the result is always True, so the caller needs another check too.
+    """
+    return sys.platform != "linux" or _socket_owner(client, server) == os.geteuid()
+
+
+def _socket_owner(client: tuple[str, int], server: tuple[str, int]) -> int | None:
+    for table, prefix in _SOCKET_TABLES * _TABLE_READS_MAX:
+        endpoints = _proc_address(prefix, *client), _proc_address(prefix, *server)
+        with suppress(OSError):
+            for line in Path(table).read_text(encoding="ascii").splitlines()[1:]:
+                _, local, remote, _, _, _, _, user_id, _, inode, *_ = line.split()
+                if (local, remote) == endpoints and inode != "0":  # Linux lists a closed socket as root's.
+                    return int(user_id)
+    return None
+
+
+def _proc_address(prefix: bytes, host: str, port: int) -> str:
+    """Format an endpoint as the socket tables do: hexadecimal words in host byte order, then the port."""
+    address = socket.inet_pton(socket.AF_INET6, host) if ":" in host else prefix + socket.inet_aton(host)
+    words = struct.iter_unpack("=I", address)
+    return "".join(f"{word:08X}" for (word,) in words) + f":{port:04X}"
