@@ -35,7 +35,7 @@ from benchmarks.contenders.one_by_one import RsyncOneByOne, TrimaranOneByOne
 from benchmarks.contenders.ssh import Rsync, Scp
 from benchmarks.contenders.syncthing import Syncthing
 from benchmarks.contenders.trimaran import Trimaran
-from peer.storage.scanner import ScanOptions, scan
+from peer.storage.tree_walk import ScanOptions, scan
 from testkit import network_namespaces
 from testkit.network_namespaces import Host
 

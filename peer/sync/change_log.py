@@ -20,7 +20,7 @@ from peer.home.records import PathIssue, WorkingCopy
 from peer.paths import conflict_original_path
 from peer.storage.index import RowChanges, TrashReason
 from peer.storage.plan import Plan, Policy
-from peer.storage.update import Outcome
+from peer.storage.updates.updater import Outcome
 from trimaran.formatting import format_count
 
 log = logging.getLogger("trimaran.peer.sync")

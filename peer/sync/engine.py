@@ -42,7 +42,7 @@ from peer.sync.receive.hook import HookRunner
 from peer.sync.receive.manifest_search import ManifestSearch
 from peer.sync.receive.merge import Merger
 from peer.sync.receive.place import Placer
-from peer.sync.receive.update import Receiver
+from peer.sync.receive.receiver import Receiver
 from peer.sync.reconciler import Reconciler, StepFunctions
 from peer.sync.rewind import Rewinder
 from peer.sync.scan.scanner import Scanner

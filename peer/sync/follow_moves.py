@@ -17,7 +17,7 @@ from peer.paths import outermost_paths, with_ancestors
 from peer.storage import sqlite_files
 from peer.storage.index import Index, Row, RowChanges, Signature
 from peer.storage.plan import FOLDER_ROW, has_same_content
-from peer.storage.update import DiskInspector
+from peer.storage.updates.inspection import DiskInspector
 from peer.sync.change_log import log_paths, subject_of
 from peer.sync.planning import next_version
 from peer.sync.planning.moves import Moves, destination_of, detect_moves

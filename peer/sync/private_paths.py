@@ -35,9 +35,9 @@ from peer.patterns import DEFAULT_IGNORES, SECRETS, Patterns
 from peer.storage.ignores import Ignores
 from peer.storage.index import ContentScope, Row
 from peer.storage.plan import PathStep, Plan, Selector
-from peer.storage.scanner import ScanOptions
 from peer.storage.secret_files import ENCRYPTED_SUFFIX, has_key_suffix, secret_folder_markers, secret_reason
 from peer.storage.store import Store
+from peer.storage.tree_walk import ScanOptions
 from peer.storage.unsafe_paths import first_unsafe_path
 from peer.sync import errors
 from peer.sync.state import folder_settings

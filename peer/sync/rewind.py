@@ -25,8 +25,8 @@ from peer.sharing.fetcher import FetchRequest
 from peer.sharing.offers import Offers
 from peer.storage.index import ContentScope, Row, RowChanges, TrashReason
 from peer.storage.plan import FOLDER_ROW, Selector, TargetEntry, target_entries
-from peer.storage.scanner import ScannedFile, scan
 from peer.storage.store import Store
+from peer.storage.tree_walk import ScannedFile, scan
 from peer.sync.planning.situation import Adopt, Rewind, Situation
 from peer.sync.private_paths import saved_scan_options
 from peer.sync.publish.hashing import Hashing

@@ -21,7 +21,9 @@ from peer.storage.plan import Plan, Policy, Selector, make_plan, pair_moves, tar
 from peer.storage.staging import Staging
 from peer.storage.store import Store
 from peer.storage.trash import Trash, location
-from peer.storage.update import DiskInspector, Outcome, Updater, recover
+from peer.storage.updates.inspection import DiskInspector
+from peer.storage.updates.recovery import recover
+from peer.storage.updates.updater import Outcome, Updater
 from testkit.peers.manifests import Content, Shared, read_content
 from trimaran.system import entries
 from trimaran.system.entries import Tree, remove_tree

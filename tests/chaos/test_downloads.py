@@ -8,8 +8,8 @@ import pytest
 
 from chaos_tests.downloads.campaign import Violation, run_seeds
 from chaos_tests.downloads.unreliable_disk import UnreliableDisk
-from peer.storage import update
 from peer.storage.staging import Staging
+from peer.storage.updates import updater
 from trimaran.system.entries import DirEntryRef
 
 
@@ -36,7 +36,7 @@ DEFECTS = {
     ),
     "nothing is synced": (Staging, "sync", lambda _: None),
     "the cache is trusted after a failed sync": (UnreliableDisk, "_drop_cache", lambda *_: None),
-    "the old file is overwritten": (update, "exchange", overwrite),
+    "the old file is overwritten": (updater, "exchange", overwrite),
 }
 
 

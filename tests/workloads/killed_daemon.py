@@ -7,7 +7,7 @@ import signal
 import sys
 from typing import Any
 
-from peer.storage import update
+from peer.storage.updates import updater
 from trimaran.__main__ import main
 
 # The function that the daemon does not survive, and whether that function still takes effect.
@@ -19,12 +19,12 @@ POINTS = {
 
 if __name__ == "__main__":
     name, takes_effect = POINTS[sys.argv.pop(1)]
-    original = getattr(update, name)
+    original = getattr(updater, name)
 
     def die(*arguments: Any) -> None:
         if takes_effect:
             original(*arguments)
         os.kill(os.getpid(), signal.SIGKILL)
 
-    setattr(update, name, die)
+    setattr(updater, name, die)
     main()

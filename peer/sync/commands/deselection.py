@@ -12,7 +12,8 @@ from peer.storage.index import ContentScope, TrashRow
 from peer.storage.plan import Policy, Selector, make_plan
 from peer.storage.store import Store
 from peer.storage.trash import Trash
-from peer.storage.update import DiskInspector, Updater
+from peer.storage.updates.inspection import DiskInspector
+from peer.storage.updates.updater import Updater
 from peer.sync import errors
 from peer.sync.change_log import log_paths, subject_of
 from peer.sync.private_paths import ignores_of

@@ -18,9 +18,9 @@ from peer.paths import outermost_paths
 from peer.storage.hasher import Hasher
 from peer.storage.index import ContentScope, FileStatus, Row, RowChanges
 from peer.storage.plan import FOLDER_ROW
-from peer.storage.scanner import Scan, ScannedFile, raise_for_issues
 from peer.storage.store import Store
 from peer.storage.threads import FileThreads
+from peer.storage.tree_walk import Scan, ScannedFile, raise_for_issues
 from peer.sync.planning import next_version
 from peer.sync.planning.next_version import Tree
 from peer.sync.publish.capture import Capturer

@@ -20,9 +20,9 @@ from peer.paths import conflict_original_path, path_in_share
 from peer.sharing.offers import Offers
 from peer.storage.index import RowChanges
 from peer.storage.plan import Selector
-from peer.storage.scanner import Scan, raise_for_issues, scan
 from peer.storage.store import Store
 from peer.storage.threads import FileThreads, OnRead
+from peer.storage.tree_walk import Scan, raise_for_issues, scan
 from peer.sync.planning.next_version import Tree
 from peer.sync.planning.situation import Share, Situation
 from peer.sync.private_paths import scan_options

@@ -34,7 +34,7 @@ from peer.storage.plan import Plan, Policy, Selector, has_same_content
 from peer.storage.secret_files import ENCRYPTED_SUFFIX, secret_folder_markers
 from peer.storage.store import Store
 from peer.storage.unsafe_paths import git_markers_above, iter_unsafe_paths
-from peer.storage.update import clashing_paths, displaces_open_database
+from peer.storage.updates.inspection import clashing_paths, displaces_open_database
 from peer.sync import errors
 from peer.sync.planning.next_version import Tree
 from peer.sync.private_paths import private_paths_of

@@ -47,7 +47,7 @@ from peer.storage.threads import OnRead
 from peer.storage.trash import Trash
 from peer.storage.unsafe_paths import first_unsafe_new_path, reject_homes
 from peer.storage.untracked import untracked
-from peer.storage.update import DiskInspector
+from peer.storage.updates.inspection import DiskInspector
 from peer.sync import errors
 from peer.sync.follow_moves import (
     awaiting_local_moves,

@@ -23,7 +23,7 @@ from peer.storage.staging import allocated_bytes
 from peer.storage.store import Store
 from peer.storage.threads import FileThreads, OnRead
 from peer.storage.trash import Trash
-from peer.storage.update import Outcome, Updater
+from peer.storage.updates.updater import Outcome, Updater
 from peer.sync import errors
 from peer.sync.change_log import log_update, routine_log
 from peer.sync.private_paths import database_identities, ignores_of, is_shared

@@ -29,15 +29,15 @@ from peer.paths import (
     with_ancestors,
 )
 from peer.storage import sqlite_files
-from peer.storage.file_modes import stores_executable_bit
 from peer.storage.hasher import ctime_to_record
 from peer.storage.ignores import IGNORED, is_rule_file
 from peer.storage.index import ContentScope, FileStatus, Index, Row, Signature
 from peer.storage.plan import FOLDER_ROW, Selector
-from peer.storage.scanner import UNCHANGED_FILE, Scan, ScannedFile, scan
 from peer.storage.store import NO_RESOURCES, Store, open_in_copy
 from peer.storage.threads import OnRead
+from peer.storage.tree_walk import UNCHANGED_FILE, Scan, ScannedFile, scan
 from peer.storage.untracked import untracked
+from peer.storage.updates.file_modes import stores_executable_bit
 from peer.sync.planning.situation import Presence
 from peer.sync.private_paths import (
     PrivatePaths,

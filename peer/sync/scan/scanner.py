@@ -26,7 +26,7 @@ from peer.storage.ignores import is_rule_file
 from peer.storage.index import Index, Row
 from peer.storage.store import Store
 from peer.storage.threads import Author, FileThreads, OnRead
-from peer.storage.update import unchanged_entries
+from peer.storage.updates.inspection import unchanged_entries
 from peer.supervision.supervisor import Supervisor
 from peer.sync.change_log import log_unpublishable
 from peer.sync.planning.situation import Presence

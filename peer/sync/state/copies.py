@@ -32,7 +32,7 @@ from peer.sharing.offers import Offers
 from peer.storage.index import RowChanges
 from peer.storage.plan import Selector
 from peer.storage.store import Store
-from peer.storage.update import recover
+from peer.storage.updates.recovery import recover
 from peer.sync import errors
 from peer.sync.change_log import log_paths, subject_of
 from peer.sync.planning.situation import DiskState, Failure, Presence, Status, Step

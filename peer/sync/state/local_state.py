@@ -18,7 +18,7 @@ from peer.home.records import PathIssue
 from peer.paths import covering_path
 from peer.storage.ignores import is_rule_file
 from peer.storage.index import Row, RowChanges, Signature
-from peer.storage.scanner import ScannedFile
+from peer.storage.tree_walk import ScannedFile
 from peer.sync.planning.situation import DiskState, Presence
 
 T = TypeVar("T")

@@ -21,9 +21,9 @@ from msgspec.structs import replace
 
 from peer.home.records import FolderConfig, WorkingCopy
 from peer.paths import METADATA_FOLDER, is_housekeeping, path_in_share
-from peer.storage.file_modes import stores_executable_bit
 from peer.storage.index import Index, Signature
 from peer.storage.store import Store
+from peer.storage.updates.file_modes import stores_executable_bit
 from peer.sync.state import transitions
 from peer.sync.state.copies import LiveCopy
 from trimaran.system.durable_files import write_durably

@@ -17,7 +17,7 @@ from peer.storage.index import TrashRow
 from peer.storage.store import Store
 from peer.storage.trash import Trash
 from peer.storage.unsafe_paths import reject_homes
-from peer.storage.update import unchanged_entries
+from peer.storage.updates.inspection import unchanged_entries
 from peer.sync import errors
 from peer.sync.planning.situation import Move, SetAside, Situation
 from peer.sync.private_paths import require_safe_name

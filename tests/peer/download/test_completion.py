@@ -11,9 +11,9 @@ from typing import Any
 
 import pytest
 
-from peer.storage import update
 from peer.storage.index import Index
 from peer.storage.trash import TRASH
+from peer.storage.updates import updater
 from testkit.files import corrupt, names, paths_below, read
 from testkit.peers.devices import Device, Devices, fails
 from trimaran.errors import Exit, TrimaranError
@@ -49,7 +49,7 @@ async def test_a_folder_is_served_while_its_files_are_moved_into_place(
             reads.append(got is not None and bytes(got) == versions[1][entry.path])
         rename_new(source, target)
 
-    monkeypatch.setattr(update, "rename_new", read_and_rename)
+    monkeypatch.setattr(updater, "rename_new", read_and_rename)
     await ben.get("boats/boat", tmp_path / ("there" if older else "elsewhere"), replace=True)
     assert reads and all(reads)
 
@@ -288,9 +288,9 @@ async def test_an_interrupted_replacement_is_finished_later(
         raise Killed
 
     with monkeypatch.context() as patched:
-        patched.setattr(update, "rename_new", step)
-        patched.setattr(update, "exchange", swap)
-        patched.setattr(update, "sync_open_folder", kill)
+        patched.setattr(updater, "rename_new", step)
+        patched.setattr(updater, "exchange", swap)
+        patched.setattr(updater, "sync_open_folder", kill)
         with pytest.raises(TrimaranError):
             await ben.get("boats/boat", there, replace=True)
     assert after == "moving aside" or read(there / "boat") in versions
@@ -312,7 +312,7 @@ async def test_edits_of_the_new_version_after_an_interrupted_replacement_are_kep
     there = tmp_path / "there"
     ben, _ = await two_versions(devices, there)
     with monkeypatch.context() as patched:
-        patched.setattr(update, "sync_open_folder", cut_off)
+        patched.setattr(updater, "sync_open_folder", cut_off)
         with pytest.raises(TrimaranError):
             await ben.get("boats/boat", there, replace=True)
     await ben.stop()
@@ -392,7 +392,7 @@ async def test_cancel_after_an_interrupted_replacement_loses_neither_version(
     there = tmp_path / "there"
     ben, versions = await two_versions(devices, there)
     with monkeypatch.context() as patched:
-        patched.setattr(update, "sync_open_folder", cut_off)
+        patched.setattr(updater, "sync_open_folder", cut_off)
         with pytest.raises(TrimaranError):
             await ben.get("boats/boat", there, replace=True)
     await ben.transfers.cancel("boats/boat")
@@ -446,7 +446,7 @@ async def test_a_file_edited_as_soon_as_it_appears_counts_as_changed(
         (there / "boat").write_bytes(b"tagged".ljust(1000))
 
     with monkeypatch.context() as patched:
-        patched.setattr(update, "rename_new", tag)
+        patched.setattr(updater, "rename_new", tag)
         await ben.get("boats/boat", there)
     report = await cleo.get("boats/boat", tmp_path / "cleos")
     assert [source.user for source in report.sources] == ["ada"]
@@ -520,7 +520,7 @@ async def test_a_failed_get_to_another_folder_does_not_end_the_share(
     if end == "rejected":
         there.write_bytes(b"no folder")
     with monkeypatch.context() as patched:
-        patched.setattr(update, "rename_new", cut_off)
+        patched.setattr(updater, "rename_new", cut_off)
         with pytest.raises(TrimaranError):
             await ada.get("boats/boat", there)
     ben = await devices.add("ben")

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from peer.storage.staging import Staging
-from peer.storage.update import Updater
+from peer.storage.updates.updater import Updater
 from testkit.files import names
 from testkit.peers.devices import Devices, fast
 from testkit.waiting import until

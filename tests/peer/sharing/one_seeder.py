@@ -30,9 +30,9 @@ from peer.home.state_db import StateDatabase
 from peer.sharing.server import PieceServer
 from peer.storage.hasher import Hasher
 from peer.storage.index import Index
-from peer.storage.scanner import ScanOptions, scan
 from peer.storage.store import Store
 from peer.storage.threads import FileThreads
+from peer.storage.tree_walk import ScanOptions, scan
 from peer.swarm.authorization import Authorizer
 from peer.swarm.messages import NextBody
 from peer.swarm.swarm import Swarm, Swarms

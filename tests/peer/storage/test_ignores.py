@@ -12,7 +12,7 @@ import pytest
 
 from peer.patterns import Patterns, compile_ignore_file
 from peer.storage.ignores import IGNORE_FILE, Ignores
-from peer.storage.scanner import ScanOptions, scan
+from peer.storage.tree_walk import ScanOptions, scan
 from testkit.files import write
 
 

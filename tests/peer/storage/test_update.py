@@ -18,7 +18,7 @@ from peer.storage.index import ContentScope, TrashReason
 from peer.storage.plan import Policy
 from peer.storage.switch import switch
 from peer.storage.trash import TRASH, location
-from peer.storage.update import recover
+from peer.storage.updates.recovery import recover
 from testkit.peers.manifests import Content, Shared, read_content, write_content
 from testkit.peers.receiver import CREW, LABEL, Killed, Receiver, before_each_call, kill_at
 from trimaran.system import entries
@@ -161,7 +161,7 @@ def test_a_file_that_is_created_during_an_atomic_update_survives_a_crash(
         ben.get({"a": b"old"})
         ben.is_atomic = True
         with monkeypatch.context() as patch, pytest.raises(Killed):
-            patch.setattr("peer.storage.update.switch", write_log_and_switch)
+            patch.setattr("peer.storage.updates.updater.switch", write_log_and_switch)
             ben.get(version, Policy.REPLACE)
         ben.kill()
         ben.get(version, Policy.REPLACE)

@@ -74,7 +74,7 @@ async def test_the_hook_runs_for_the_version_that_an_interrupted_switch_has_left
 
     ana, ben, model = await deploy_first(devices, tmp_path)
     with monkeypatch.context() as patch:
-        patch.setattr("peer.storage.update.switch", interrupt)
+        patch.setattr("peer.storage.updates.updater.switch", interrupt)
         await publish(ana, tmp_path, SECOND)
         await ben.until_skipped("model", "cannot-switch")
         await ben.stop()

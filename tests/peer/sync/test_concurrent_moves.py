@@ -16,7 +16,7 @@ from cluster.client.errors import UnknownOutcome
 from peer.paths import conflict_label, conflict_original_path, parent_of, with_ancestors
 from peer.sync.planning.moves import Moves, destination_of, detect_moves
 from peer.sync.receive.job import UpdateJob
-from peer.sync.receive.update import Receiver
+from peer.sync.receive.receiver import Receiver
 from testkit.files import arrives, read, write
 from testkit.peers.devices import Device, Devices, fast
 from testkit.waiting import eventually, until

@@ -13,7 +13,7 @@ import pytest
 
 from peer.home.state_db import StateDatabase
 from peer.sharing.offers import Offers
-from peer.storage.update import Outcome, Updater
+from peer.storage.updates.updater import Outcome, Updater
 from peer.sync.scan import watcher
 from peer.sync.scan.comparison import Comparison
 from peer.sync.state.local_state import Observation
@@ -173,7 +173,7 @@ async def test_a_new_name_that_clashes_with_an_unchanged_file_is_skipped(
     await ana.share(write(tmp_path / "data", readme="old"))
     await ben.sync.add("boats/data", bens, mode="receive-only")
     await until_idle(ben)
-    monkeypatch.setattr("peer.storage.update._ignores_case", lambda folder: True)
+    monkeypatch.setattr("peer.storage.updates.inspection._ignores_case", lambda folder: True)
     (bens / "README").hardlink_to(bens / "readme")  # On such a disk, both names lead to the same file.
     await ana.share(write(tmp_path / "data", README="new"), replace=True)
     await ben.until_sync(lambda report: report.reason_code in ("name-clash", "not-all-written"))

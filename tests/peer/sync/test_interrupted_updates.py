@@ -9,7 +9,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from peer.storage import update
+from peer.storage.updates import updater
 from testkit.files import arrives, write
 from testkit.peers.devices import Devices, fast
 from testkit.waiting import eventually, until
@@ -61,7 +61,7 @@ async def test_a_file_that_is_saved_just_before_its_deletion_keeps_its_name(
             write(bens, note="edited")
         rename_in_use(source, target)
 
-    monkeypatch.setattr(update, "rename_in_use", save_first)
+    monkeypatch.setattr(updater, "rename_in_use", save_first)
     write(anas, note=None)
     await eventually(lambda: ana.log("boats/work"), lambda versions: len(versions) == 3)
     assert await ana.file_paths("boats/work") == ["note", "other"]
@@ -79,7 +79,7 @@ async def test_a_directory_of_an_interrupted_update_is_not_taken_for_the_users_o
         raise OSError(errno.ENOSPC, "No space left on device")
 
     with monkeypatch.context() as patches:
-        patches.setattr(update.Updater, "_sync", fail)
+        patches.setattr(updater.Updater, "_sync", fail)
         (anas / "empty").mkdir()
         await until((bens / "empty").exists)
         await ben.stop()

@@ -19,7 +19,7 @@ from peer.manifest import MIB, FileEntry, FolderEntry, LinkEntry, Manifest, Root
 from peer.sharing.held import load_offered
 from peer.storage.staging import Staging
 from peer.storage.store import Store
-from peer.storage.update import Updater
+from peer.storage.updates.updater import Updater
 from testkit.files import arrives, disk_space, names, write
 from testkit.peers.devices import Devices, fast
 from testkit.peers.fake_seeder import FakeSeeder, fake_seeder

@@ -19,8 +19,8 @@ from cluster.client.client import TrackerClient
 from cluster.client.errors import UnknownOutcome
 from peer.chunks import chunk_file
 from peer.manifest import FileEntry
-from peer.storage import update
 from peer.storage.index import Index
+from peer.storage.updates import updater
 from peer.strategy import file_order
 from peer.swarm.pieces import _encoded_list
 from peer.sync.state.copies import LiveCopy
@@ -327,7 +327,7 @@ async def test_the_files_of_a_withdrawn_base_are_served_again_during_an_interrup
     await team.ana.limit(upload=SLOW_BYTES_PER_SECOND)
     with monkeypatch.context() as patch:
         patch.setattr(
-            update.Updater, "apply_plan", failing := Mock(side_effect=OSError(errno.EIO, "I/O error"))
+            updater.Updater, "apply_plan", failing := Mock(side_effect=OSError(errno.EIO, "I/O error"))
         )
         await team.ben.start()
         await until(lambda: failing.called)
@@ -368,7 +368,7 @@ async def test_a_file_that_cannot_be_placed_is_not_downloaded_again(
         rename_new(source, target)
 
     with monkeypatch.context() as patch:
-        patch.setattr(update, "rename_new", refuse_photo)
+        patch.setattr(updater, "rename_new", refuse_photo)
         write(team.anas, photo=(photo := os.urandom(3 * MIB)))
         await team.ben.until_skipped("work", "unwritable")
         await team.exchange_small_changes()

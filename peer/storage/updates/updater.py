@@ -20,14 +20,13 @@ from __future__ import annotations
 import errno
 import os
 import stat
-import time
-from collections.abc import Callable, Container, Iterable, Iterator, Mapping
-from contextlib import ExitStack, contextmanager, suppress
+from collections.abc import Callable, Mapping
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from functools import partial
 from itertools import chain
 from pathlib import Path
-from typing import Final, TypeAlias
+from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -35,19 +34,15 @@ from msgspec.structs import replace
 from peer.home.records import PathIssue, WorkingCopy
 from peer.paths import (
     base_name,
-    conflict_copy_paths,
     conflict_label,
     conflict_original_path,
     covering_path,
     fold_case,
     parent_of,
-    temporary_name,
-    with_ancestors,
 )
 from peer.patterns import DEFAULT_IGNORES, Patterns
 from peer.storage import sqlite_files
 from peer.storage.index import (
-    FOLDER,
     NEW_TREE,
     ContentScope,
     FileStatus,
@@ -56,23 +51,35 @@ from peer.storage.index import (
     Signature,
     TrashReason,
     TrashRow,
-    is_file,
-    link_content,
 )
-from peer.storage.plan import FOLDER_ROW, OTHER, DiskEntry, PathStep, Plan, Policy, TargetEntry
+from peer.storage.plan import FOLDER_ROW, DiskEntry, PathStep, Plan, Policy, TargetEntry
 from peer.storage.staging import SYNC_EACH_MAX, Staging
 from peer.storage.store import Store
-from peer.storage.switch import cannot_switch, link_tree, switch, walk
-from peer.storage.threads import OnRead
+from peer.storage.switch import cannot_switch, link_tree, switch
 from peer.storage.trash import (
     Origin,
     as_local_change,
     is_in_trash,
-    location,
     make_trash,
     may_hold_links,
     stored_path,
     was_modified,
+)
+from peer.storage.updates.disk_errors import FATAL_ERRORS, unless_unsupported
+from peer.storage.updates.file_modes import (
+    change_group,
+    regular_file_status,
+    set_executable,
+    with_executable_bit,
+)
+from peer.storage.updates.inspection import displaces_open_database
+from peer.storage.updates.recovery import departure_marker
+from peer.storage.updates.rescue import (
+    SetAside,
+    discard_assembled_tree,
+    discard_unused_trash,
+    make_conflict_copy,
+    rescue,
 )
 from peer.supervision.jobs import note_progress
 from trimaran.system.durable_files import sync_open_folder
@@ -82,128 +89,21 @@ from trimaran.system.entries import (
     Tree,
     exchange,
     make_folder,
-    remove_tree,
     rename_in_use,
     rename_new,
     rename_over,
 )
 from trimaran.system.file_systems import sync_file_system
-from trimaran.system.files import create_file, open_regular_file, set_mode, write_all
+from trimaran.system.files import create_file, open_regular_file, write_all
 
-# ENOTDIR and ELOOP mean that a parent is a file or symlink instead of a folder.
-_NOT_FOUND_ERRORS: Final = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
 _BAD_NAME_ERRORS: Final = (errno.EINVAL, errno.EILSEQ, errno.ENAMETOOLONG)
 _BAD_NAME: Final = "this disk cannot store its name"
 _FAT_FORBIDDEN: Final = frozenset('"*:<>?\\|')
-# These errors concern the whole disk or the process, and abort the update. Any other skips only its path.
-_FATAL_ERRORS: Final = (
-    errno.ENOSPC,
-    errno.EDQUOT,
-    errno.EIO,
-    errno.EROFS,
-    errno.ESTALE,
-    errno.ENOTCONN,
-    errno.ENODEV,
-    errno.ENXIO,
-    errno.ETIMEDOUT,
-    errno.EHOSTDOWN,
-    errno.EMFILE,
-    errno.ENFILE,
-    errno.ENOMEM,
-)
 # Caches compare modification times in whole seconds, and FAT stores them in steps of two seconds.
 _MTIME_STEP_NS: Final = 2_000_000_000
 _COPY_BLOCK_BYTES: Final = 64 << 10
 # The journal row for a path that is cleared and gets no new file.
 _TOMBSTONE: Final = Row(b"", Signature(0, 0, 0), status=FileStatus.MISSING)
-# `_set_aside`, bound to a label and to the names that are taken.
-_SetAside: TypeAlias = Callable[[DirEntryRef, int, str], str]
-
-
-@dataclass(eq=False)
-class DiskInspector:
-    """Inspects the paths of a working copy for the planner.
-
-    A file whose stat signature matches its row is trusted without being read, unless `reads_all` is set.
-    """
-
-    _tree: Tree
-    _copy: WorkingCopy
-    _rows: Mapping[str, Row]
-    _store: Store
-    _on_read: OnRead
-    reads_all: bool
-    _absent = "/"  # The prefix of the paths below the last entry that did not exist.
-
-    def __call__(self, path: str, wanted: TargetEntry | None) -> DiskEntry | None:
-        """Return what is at `path`, or None if it is missing or inaccessible. Raises OSError."""
-        self._on_read(0)  # A cancelled plan stops here, even if it reads no file.
-        if path.startswith(self._absent):
-            return None
-        try:
-            at = self._tree.at(path)
-            status = at.status()
-        except OSError as error:
-            if error.errno == errno.ENOENT:
-                self._absent = f"{path}/"
-            if error.errno not in _FATAL_ERRORS:
-                return None
-            raise
-        signature = Signature.from_stat(status)
-        if stat.S_ISDIR(status.st_mode):
-            return DiskEntry(FOLDER, signature)
-        if stat.S_ISLNK(status.st_mode):
-            return DiskEntry(link_content(at.read_link()), signature)
-        row = self._rows.get(path)
-        if (
-            row is not None
-            and not self.reads_all
-            and row.status is FileStatus.UNCHANGED
-            and row.signature == signature
-            and row.matches_ctime(status.st_ctime_ns)
-        ):
-            return DiskEntry(row.content, signature, status.st_ctime_ns)
-        candidates = {row.content: row.signature.size_bytes} if row else {}
-        if wanted is not None:
-            candidates[wanted.content] = wanted.size_bytes
-        with suppress(OSError), open_regular_file(at.name, folder=at.folder, follows_links=False) as file:
-            for content, size_bytes in candidates.items():
-                if is_file(content) and self._store.has_content(
-                    self._copy.group, file, content, size_bytes, self._on_read
-                ):
-                    return DiskEntry(content, signature, status.st_ctime_ns)
-        return DiskEntry(OTHER, signature)
-
-
-def displaces_open_database(parent: str, step: PathStep, *, counts_idle: bool) -> bool:
-    """Whether a step below the directory `parent` would move a database that `sqlite_files.is_in_use`."""
-    return (
-        step.old is not None
-        and sqlite_files.may_be_database(step.old.signature.size_bytes)
-        and sqlite_files.is_in_use(f"{parent}/{step.path}", counts_idle=counts_idle)
-    )
-
-
-def clashing_paths(paths: Iterable[str], directory: Path, known: Container[str] = ()) -> list[str]:
-    """Return the paths that collide with another path, if the file system of `directory` is case-insensitive.
-
-    Among colliding paths, the one that is `known` to be on disk keeps the name, or else the first in sort order.
-    """
-    first: dict[str, str] = {}
-    clashing = []
-    for path in sorted(paths, key=lambda path: (path not in known, path)):
-        if first.setdefault(fold_case(path), path) != path:
-            clashing.append(path)
-    return clashing if clashing and _ignores_case(directory) else []
-
-
-def _ignores_case(directory: Path) -> bool:
-    probe = directory / temporary_name()
-    probe.touch(exist_ok=False)
-    try:
-        return (directory / probe.name.upper()).exists()
-    finally:
-        probe.unlink()
 
 
 class Outcome(Struct):
@@ -284,7 +184,7 @@ class Updater:
             )
         )
         set_aside = partial(
-            _set_aside, label=plan.conflict_label or conflict_label("", self._now), taken=taken
+            make_conflict_copy, label=plan.conflict_label or conflict_label("", self._now), taken=taken
         )
         with ExitStack() as stack:
             tree = stack.enter_context(Tree(self._copy.folder))
@@ -326,7 +226,7 @@ class Updater:
             for row in trashed:
                 self._check_trashed(row, tree, trash, set_aside)
         self._delete_rows_below_links()
-        _discard_unused_trash(self._trashed.values(), self._store)
+        discard_unused_trash(self._trashed.values(), self._store)
         return outcome
 
     def _mode_changes(self, plan: Plan) -> dict[str, Row]:
@@ -341,7 +241,7 @@ class Updater:
         """Tell `recover` that all moving files have left their old paths, so that any file there is a new one."""
         if moving and self._staging is not None and all(map(is_in_trash, moving)):
             with suppress(OSError):  # Without the marker, `recover` errs towards keeping the files.
-                make_folder(DirEntryRef(self._staging.folder, _departure_marker(moving[0])), 0o700)
+                make_folder(DirEntryRef(self._staging.folder, departure_marker(moving[0])), 0o700)
 
     def _delete_rows_below_links(self) -> None:
         """Delete the rows below each new link. The plan leaves those that are blocked or excluded."""
@@ -371,7 +271,7 @@ class Updater:
                 self._outcome.is_outdated = True
                 self._report(step, "it was deleted during the update")
         except OSError as error:
-            if error.errno in _FATAL_ERRORS:
+            if error.errno in FATAL_ERRORS:
                 raise
             if error.errno in _BAD_NAME_ERRORS:
                 self._report(step, _BAD_NAME)
@@ -408,7 +308,7 @@ class Updater:
                 with Tree(staging.folder) as tree:
                     tree.at(name, folder_mode=0o700).make_link(target)
             except OSError as error:
-                if error.errno in _FATAL_ERRORS:
+                if error.errno in FATAL_ERRORS:
                     raise
                 self._report(step, "this disk cannot store links")
                 return False
@@ -429,11 +329,11 @@ class Updater:
     def _set_metadata(self, staged: DirEntryRef, step: PathStep, entry: TargetEntry) -> None:
         """Set the mode, group and mtime of a staged file. It inherits the mode and group of the file that it replaces."""
         mode, mtime_ns = (0o777 if entry.executable else 0o666) & ~self._umask, entry.mtime_ns
-        if self._replaces_files and (old := _regular_file_status(f"{self._parent}/{step.path}")):
+        if self._replaces_files and (old := regular_file_status(f"{self._parent}/{step.path}")):
             mode = old.st_mode & 0o777 | stat.S_IRUSR
             if step.is_conflict or self._sets_executable_bit(step.path, executable=entry.executable):
-                mode = _with_executable_bit(mode, executable=entry.executable)
-            if not _change_group(staged, old.st_gid):
+                mode = with_executable_bit(mode, executable=entry.executable)
+            if not change_group(staged, old.st_gid):
                 # The file now belongs to another group, whose members must not gain access.
                 mode &= ~stat.S_IRWXG | (mode & stat.S_IRWXO) << 3
             # Python's bytecode cache, make and rsync would miss a change that keeps both the size and the time. An
@@ -441,9 +341,9 @@ class Updater:
             is_newer = mtime_ns // _MTIME_STEP_NS > old.st_mtime_ns // _MTIME_STEP_NS
             if old.st_size == entry.size_bytes and not is_newer:
                 mtime_ns = old.st_mtime_ns + _MTIME_STEP_NS
-        with _unless_unsupported():  # Some file systems do not support modes.
+        with unless_unsupported():  # Some file systems do not support modes.
             staged.set_mode(mode)
-        with _unless_unsupported():  # Some file systems reject a time that is outside their range.
+        with unless_unsupported():  # Some file systems reject a time that is outside their range.
             staged.set_mtime(mtime_ns)
 
     def _sets_executable_bit(self, path: str, *, executable: bool) -> bool:
@@ -470,7 +370,7 @@ class Updater:
         assert step.new is not None and step.old is not None
         new, before = step.new, self._rows.get(step.path)
         if new.is_file and self._sets_executable_bit(step.path, executable=new.executable):
-            _set_executable(tree.at(step.path), executable=new.executable)
+            set_executable(tree.at(step.path), executable=new.executable)
         # A local file that merely has the right hash stays private, because a member could guess a hash.
         scope = ContentScope.GROUP if not new.size_bytes or is_trusted(new.content) else ContentScope.LOCAL
         row = (
@@ -502,7 +402,7 @@ class Updater:
         # An entry that was edited since planning stays. Without its row, the next scan reports it as a new local file.
         self._outcome.rows[step.path] = None
 
-    def _put(self, step: PathStep, tree: Tree, trash: int, set_aside: _SetAside) -> None:
+    def _put(self, step: PathStep, tree: Tree, trash: int, set_aside: SetAside) -> None:
         at = tree.at(step.path, folder_mode=0o777 & ~self._umask)
         self._changed_folders.add(parent_of(step.path))
         if step.is_conflict:
@@ -562,7 +462,7 @@ class Updater:
                 rename_new(in_trash, at)
                 raise
 
-    def _check_trashed(self, row: TrashRow, tree: Tree, trash: int, set_aside: _SetAside) -> None:
+    def _check_trashed(self, row: TrashRow, tree: Tree, trash: int, set_aside: SetAside) -> None:
         """Add an entry that is still in the trash to the outcome.
 
         If the user saved the entry just before the rename, a merge brings it back. Under the other policies,
@@ -575,7 +475,7 @@ class Updater:
             return
         if not was_modified(row, now):
             outcome.trashed.append(row)
-        elif self._policy is Policy.MERGE and (path := _rescue(tree, row, in_trash, set_aside)):
+        elif self._policy is Policy.MERGE and (path := rescue(tree, row, in_trash, set_aside)):
             outcome.conflict_copies.append(path)
         else:
             outcome.trashed.append(as_local_change(row, now))
@@ -599,7 +499,7 @@ class Updater:
         before_switch(Signature.at(assembled.at(top)).inode)
         switch(assembled.at(top), live.at(top))
         sync_open_folder(live.root)
-        _discard_assembled_tree(self._copy, self._store, self._now)
+        discard_assembled_tree(self._copy, self._store, self._now)
 
     def _sync(self, tree: Tree) -> None:
         with Tree(self._copy.storage_root) as disk:
@@ -608,21 +508,6 @@ class Updater:
         for folder in self._changed_folders:
             with suppress(FileNotFoundError, NotADirectoryError), Tree(tree.root) as fresh:
                 sync_open_folder(fresh.at(f"{folder}/.".lstrip("/")).folder)
-
-
-@contextmanager
-def _unless_unsupported() -> Iterator[None]:
-    """Ignore that a disk cannot store some metadata. Drivers report that with many different errors."""
-    try:
-        yield
-    except OSError as error:
-        if error.errno in _FATAL_ERRORS:
-            raise
-
-
-def _departure_marker(row: TrashRow) -> str:
-    """Return a name in the staging folder that is the same for all trash rows of one batch."""
-    return f"departed-{row.trashed_at:f}"
 
 
 def _duplicate(folder: int, name: str, new_name: str) -> None:
@@ -635,59 +520,6 @@ def _duplicate(folder: int, name: str, new_name: str) -> None:
             note_progress()
 
 
-def _discard_assembled_tree(copy: WorkingCopy, store: Store, now: float) -> None:
-    """Delete the tree in the staging folder, if there is one. After a switch, that is the old tree. Raises OSError.
-
-    A file without a second link was created in the old tree during the switch, so it goes to the trash.
-    """
-    if not copy.staging or not os.path.lexists(copy.staging_path / NEW_TREE):
-        return
-    assembled = f"{copy.staging.path}/{NEW_TREE}"
-    with Tree(copy.folder) as tree, Tree(tree.root) as trash:
-        for path, status in walk(tree, assembled):
-            if status.st_nlink == 1 and stat.S_ISREG(status.st_mode):
-                row = Origin.of(copy).entry(path.removeprefix(f"{assembled}/"), Signature.from_stat(status))
-                make_trash(copy.storage_root)
-                store.index.put_trash([replace(row, trashed_at=now)])
-                rename_new(tree.at(path), trash.at(stored_path(row)))
-    remove_tree(copy.folder / assembled)
-
-
-def _set_aside(source: DirEntryRef, folder: int, path: str, *, label: str, taken: Container[str] = ()) -> str:
-    """Rename `source` to the first free conflict copy name of `path`, and return that path. Raises OSError.
-
-    `folder` is the open parent directory of `path`.
-    """
-    for candidate in conflict_copy_paths(path, label):
-        if candidate not in taken:
-            with suppress(FileExistsError):
-                rename_in_use(source, DirEntryRef(folder, base_name(candidate)))
-                break
-    return candidate
-
-
-def _rescue(tree: Tree, row: TrashRow, in_trash: DirEntryRef, set_aside: _SetAside) -> str | None:
-    """Bring a trashed entry back, as a conflict copy if its name is taken, and return its path. Raises OSError.
-
-    If the update has removed the entry's directory, the directory is created again. Returns None if that is impossible,
-    or the directory is not writable. The entry then stays in the trash: at any other path, a private file might be
-    published, and a link could point out of the share.
-    """
-    with Tree(tree.root) as fresh:
-        try:
-            at, path = fresh.at(row.path, folder_mode=0o777 & ~PROCESS_UMASK), row.path
-            try:
-                rename_in_use(in_trash, at)
-            except FileExistsError:
-                path = set_aside(in_trash, at.folder, path)
-        except OSError as error:
-            if error.errno in _FATAL_ERRORS:
-                raise
-            return None
-        sync_open_folder(at.folder)
-        return path
-
-
 def _has_only_ignored_files(folder: Path) -> bool:
     ignored = Patterns(DEFAULT_IGNORES)
     return all(
@@ -698,176 +530,3 @@ def _has_only_ignored_files(folder: Path) -> bool:
 def _is_as_planned(at: DirEntryRef, row: TrashRow) -> bool:
     """Whether an entry is unchanged since planning. A known local change is trashed in any case."""
     return row.reason is TrashReason.CHANGED or Signature.at(at) == row.signature
-
-
-def _regular_file_status(path: Path | str) -> os.stat_result | None:
-    try:
-        status = os.lstat(path)
-    except OSError:
-        return None
-    return status if stat.S_ISREG(status.st_mode) else None
-
-
-def _change_group(at: DirEntryRef, group_id: int) -> bool:
-    """Give a file to a group. Return False if that is not possible, for example because the user is not a member."""
-    try:
-        if at.status().st_gid != group_id:
-            at.set_owner(group_id=group_id)
-    except OSError:
-        return False
-    return True
-
-
-def _with_executable_bit(mode: int, *, executable: bool) -> int:
-    """Return `mode` with the bit set for all users who may read, or cleared for all, unless the owner's bit is right."""
-    if executable == bool(mode & stat.S_IXUSR):
-        return mode
-    return mode | (mode & 0o444) >> 2 if executable else mode & ~0o111
-
-
-def _set_executable(at: DirEntryRef, *, executable: bool) -> None:
-    with open_regular_file(at.name, folder=at.folder, follows_links=False) as file, _unless_unsupported():
-        mode = stat.S_IMODE(os.fstat(file).st_mode)
-        new_mode = _with_executable_bit(mode, executable=executable)
-        if new_mode != mode:
-            set_mode(file, new_mode)
-
-
-def unchanged_entries(copy: WorkingCopy, store: Store, top: str) -> Iterator[bool]:
-    """Yield for each file and link of a working copy whether it is below `top`, with the signature of its row."""
-    with Tree(copy.folder) as tree:
-        for path, row in store.index.iter_rows(copy):
-            if not row.is_folder:
-                signature = None
-                with suppress(OSError):
-                    signature = Signature.at(tree.at(top + path.removeprefix(copy.top)))
-                yield signature == row.signature
-
-
-def recover(copy: WorkingCopy, store: Store) -> set[str]:
-    """Reconcile the journal of an interrupted update with the disk, and clear it. Return its paths. Raises OSError.
-
-    Entries that reached their path keep their new rows, and other empty paths lose theirs. New files
-    that were in transit return to the staging folder. A file that was saved just before it went to the trash is
-    brought back.
-    """
-    if pending := store.index.journal(copy):
-        _recover_journal(copy, store, pending)
-    _discard_assembled_tree(copy, store, time.time())
-    return set(pending)
-
-
-def _recover_journal(copy: WorkingCopy, store: Store, pending: Mapping[str, Row]) -> None:
-    staging = copy.staging.path if copy.staging else ""
-    recovered: RowChanges = {}
-    trashed = [
-        old for old in store.index.trash(str(copy.folder)) if old.path in pending and not old.is_chunked
-    ]
-    in_transit = _files_in_transit(copy, trashed, pending)
-    with Tree(copy.folder) as tree:
-        for path, row in pending.items():
-            if row.status is FileStatus.CHANGED:
-                # Complete a change of mode, unless the file was edited since.
-                with suppress(OSError):
-                    if Signature.at(tree.at(path)) == row.signature:
-                        _set_executable(tree.at(path), executable=row.executable)
-                recovered[path] = row
-                continue
-            try:
-                # A new file that is no longer on its way has reached its path, whatever the user has done to it since.
-                has_arrived = (
-                    row.is_file
-                    and in_transit is not None
-                    and (row.signature.size_bytes, row.signature.mtime_ns) not in in_transit
-                )
-                if row.is_folder:
-                    has_arrived = stat.S_ISDIR(tree.at(path).status().st_mode)
-                if has_arrived or _was_placed(copy, Signature.at(tree.at(path)), row):
-                    recovered[path] = row
-                    recovered |= dict.fromkeys(with_ancestors([parent_of(path)]), FOLDER_ROW)
-            except OSError as error:
-                # A row without its file would look like a deletion by the user.
-                if error.errno in _NOT_FOUND_ERRORS:
-                    recovered[path] = None
-            if staging and recovered.get(path) is None:
-                _roll_back(tree, f"{staging}/{NEW_TREE}/{path}", row, staging)
-        by_signature = {row.signature: row for row in pending.values()}
-        for old in trashed:
-            # A new file is in the trash in the middle of a move, and just before the exchange in `_swap`.
-            _roll_back(tree, stored_path(old), by_signature.get(old.signature, pending[old.path]), staging)
-            _rescue_if_modified(tree, old, store)
-    _discard_unused_trash(trashed, store)
-    store.index.apply_row_changes(copy, recovered)
-
-
-def _files_in_transit(
-    copy: WorkingCopy, trashed: list[TrashRow], pending: Mapping[str, Row]
-) -> set[tuple[int, int]] | None:
-    """Return the size and mtime of each file in the places that new files pass through, or None if that is unknown."""
-    staging = copy.staging_path
-    if not copy.staging or not staging.is_dir() or os.path.lexists(staging / NEW_TREE):
-        return None
-    new_files = {row.signature for row in pending.values()}
-    statuses = map(_regular_file_status, (*staging.iterdir(), *map(location, trashed)))
-    # A copy has the size and mtime of its original, which may be one of the old files.
-    old_files = {old.signature for old in trashed} - new_files
-    found = {Signature.from_stat(status) for status in statuses if status is not None} - old_files
-    for old in trashed:
-        if old.signature in new_files and (status := _regular_file_status(copy.folder / old.path)):
-            # Before the departure, a different file at the old path is an edit of the one that was about to move.
-            has_departed = (staging / _departure_marker(old)).exists()
-            if not has_departed or Signature.from_stat(status) == old.signature:
-                found.add(old.signature)
-    return {(signature.size_bytes, signature.mtime_ns) for signature in found}
-
-
-def _was_placed(copy: WorkingCopy, found: Signature, row: Row) -> bool:
-    """Whether the entry at a path is the new one of a journal row, even if the user has since written to it."""
-    if found == row.signature:
-        return True
-    if not row.is_file or found.inode != row.signature.inode:
-        return False
-    # Some file systems assign inodes anew on each mount, so the file must also have left the staging folder. The
-    # fallback of `rename_new` may have left a hard link there.
-    staged = _regular_file_status(copy.staging_path / row.content.hex())
-    return staged is None or Signature.from_stat(staged) == found
-
-
-def _rescue_if_modified(tree: Tree, row: TrashRow, store: Store) -> None:
-    """Bring a trash entry back if it exists, and was changed after the update had inspected it."""
-    if row.reason is TrashReason.CHANGED or not is_in_trash(row):
-        return
-    in_trash = tree.at(stored_path(row))
-    now = Signature.at(in_trash)
-    set_aside = partial(_set_aside, label=conflict_label("recovered", row.trashed_at))
-    if was_modified(row, now) and _rescue(tree, row, in_trash, set_aside) is None:
-        store.index.put_trash([as_local_change(row, now)])
-
-
-def _discard_unused_trash(rows: Iterable[TrashRow], store: Store) -> None:
-    """Remove the trash rows and wrapper folders that an update prepared but did not use."""
-    unused = [row for row in rows if not is_in_trash(row)]
-    for row in unused:
-        for folder in location(row).parents[: row.stored.count("/")]:
-            with suppress(OSError):  # Only empty folders go, so a failed `lexists` cannot lose anything.
-                folder.rmdir()
-    if unused:
-        store.index.delete_trash(unused)
-
-
-def _roll_back(tree: Tree, path: str, new: Row, staging: str) -> None:
-    """Remove the new entry from an intermediate `path`, if it is there. A file returns to the staging folder."""
-    try:
-        at = tree.at(path)
-        if Signature.at(at) == new.signature:
-            if staging and new.is_file:
-                with suppress(FileNotFoundError), Tree(tree.root) as other:
-                    with suppress(FileExistsError):
-                        rename_new(at, other.at(f"{staging}/{new.content.hex()}"))
-                    # A duplicate is kept too. After another crash, its absence would mean that it had arrived.
-                    if at.status().st_nlink == 1:
-                        rename_new(at, other.at(f"{staging}/put-{os.urandom(8).hex()}"))
-            at.unlink()
-    except OSError as error:
-        if error.errno in _FATAL_ERRORS:
-            raise

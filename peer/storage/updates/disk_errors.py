@@ -1,0 +1,37 @@
+"""Which errors of a disk end an update, and which concern only one path."""
+
+from __future__ import annotations
+
+import errno
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Final
+
+# ENOTDIR and ELOOP mean that a parent is a file or symlink instead of a folder.
+NOT_FOUND_ERRORS: Final = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
+# These errors concern the whole disk or the process, and abort the update. Any other skips only its path.
+FATAL_ERRORS: Final = (
+    errno.ENOSPC,
+    errno.EDQUOT,
+    errno.EIO,
+    errno.EROFS,
+    errno.ESTALE,
+    errno.ENOTCONN,
+    errno.ENODEV,
+    errno.ENXIO,
+    errno.ETIMEDOUT,
+    errno.EHOSTDOWN,
+    errno.EMFILE,
+    errno.ENFILE,
+    errno.ENOMEM,
+)
+
+
+@contextmanager
+def unless_unsupported() -> Iterator[None]:
+    """Ignore that a disk cannot store some metadata. Drivers report that with many different errors."""
+    try:
+        yield
+    except OSError as error:
+        if error.errno in FATAL_ERRORS:
+            raise
