@@ -46,7 +46,7 @@ class _ClearsThenAdds(Journal):
         _half_compacted.add(self.writer.disk)
         self.setCurrentTerm(self.getCurrentTerm(), self.getVotedForNodeId())
         self.flush()
-        self.when_synced(self.last_position, lambda: _half_compacted.discard(self.writer.disk))
+        self.when_synced(self.last_lsn, lambda: _half_compacted.discard(self.writer.disk))
 
 
 _half_compacted: set[object] = set()

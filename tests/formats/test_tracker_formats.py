@@ -163,7 +163,7 @@ def raft_storage(data_directory: Path) -> Iterator[tuple[FolderDisk, AsyncioRunt
 async def sync(journal: Journal) -> None:
     synced = asyncio.Event()
     journal.flush()
-    journal.when_synced(journal.last_position, synced.set)
+    journal.when_synced(journal.last_lsn, synced.set)
     await synced.wait()
 
 

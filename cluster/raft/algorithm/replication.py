@@ -238,7 +238,7 @@ class Replication:
         """Sync the leader's log, and count it towards the majority once it is durable. Followers do not wait."""
         journal = self._state.journal
         journal.flush()
-        journal.when_synced(journal.last_position, self._advance_commit)
+        journal.when_synced(journal.last_lsn, self._advance_commit)
 
     def _advance_commit(self) -> None:
         """Commit the highest index that a majority has on disk, if it is from the current term (Raft paper, 5.4.2)."""

@@ -137,7 +137,7 @@ class RaftState(SyncObjAdapter):
                 action()
                 self.notify_if_changed()
 
-        journal.when_synced(journal.last_position, run)
+        journal.when_synced(journal.last_lsn, run)
 
     def step_down(self, term: int | None = None) -> None:
         """Become a follower with no known leader, and advance to `term` if it is newer."""

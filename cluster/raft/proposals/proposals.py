@@ -80,7 +80,7 @@ class Proposals:
         self._in_flight: dict[int, _Batch] = {}
         self._in_flight_to_leader = 0  # The number of batches in `_in_flight` that were forwarded.
         self._last_sequence = 0
-        self._last_position = 0  # The journal position of the latest entry that contains proposals.
+        self._last_lsn = 0  # The journal LSN of the latest entry that contains proposals.
         self._applied_term = 0  # The term of the last applied entry.
         self._is_scheduled = False
         self._results: list[tuple[OnOutcome, ProposalOutcome]] = []  # Applied, but not yet reported.
@@ -143,7 +143,7 @@ class Proposals:
         while (self._queue or self._forwarded) and not self._is_paused():
             if state.disk_full:
                 return
-            if self._last_position > journal.synced_position and state.commit_index < state.last_index:
+            if self._last_lsn > journal.synced_lsn and state.commit_index < state.last_index:
                 # Group commit: collect commands until the previous entry is durable here, or the followers have
                 # committed it without this node's disk (Raft thesis, 10.2.1). `_on_synced` or
                 # `report_results` resumes.
@@ -167,8 +167,8 @@ class Proposals:
                 state.set_disk_full(True)
                 state.notify_if_changed()
                 return
-            self._last_position = journal.last_position
-            journal.when_synced(self._last_position, self._on_synced)
+            self._last_lsn = journal.last_lsn
+            journal.when_synced(self._last_lsn, self._on_synced)
 
     def _on_synced(self) -> None:
         if self._queue or self._forwarded:

@@ -117,7 +117,7 @@ async def write_folder(
         journal.reset_to(index, term)
         synced: asyncio.Future[str] = loop.create_future()
         journal.flush()
-        journal.when_synced(journal.last_position, lambda: synced.set_result(""))
+        journal.when_synced(journal.last_lsn, lambda: synced.set_result(""))
         await asyncio.wait([synced, failed], return_when=asyncio.FIRST_COMPLETED)
         if failed.done():
             raise ConsensusStartError(failed.result())

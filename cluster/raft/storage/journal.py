@@ -6,7 +6,7 @@ durable when a method returns: call `flush`, and wait with `when_synced`. The fi
 AppendEntries consistency check, and stays until compaction or a reset replaces it.
 
 An *index* is an entry's number in the Raft log, and an *offset* is its zero-based subscript in the in-memory
-list. Neither is a position, which numbers the records of the write-ahead log.
+list. Neither is an LSN, which numbers the records of the write-ahead log.
 """
 
 from __future__ import annotations
@@ -205,14 +205,14 @@ class Journal(pysyncobj.journal.Journal):
         return self.writer.voted_for
 
     @property
-    def last_position(self) -> int:
-        """The position of the latest record. Positions increase over the whole life of the journal."""
-        return self.writer.last_position
+    def last_lsn(self) -> int:
+        """The LSN of the latest record. LSNs increase over the whole life of the journal."""
+        return self.writer.last_lsn
 
     @property
-    def synced_position(self) -> int:
-        """The position up to which every record is durable."""
-        return self.writer.synced_position
+    def synced_lsn(self) -> int:
+        """The LSN up to which every record is durable."""
+        return self.writer.synced_lsn
 
     @property
     def synced_index(self) -> int:
@@ -222,7 +222,7 @@ class Journal(pysyncobj.journal.Journal):
     @property
     def is_term_synced(self) -> bool:
         """Whether the current term and vote are durable."""
-        return self.writer.synced_position >= self.writer.term_position
+        return self.writer.synced_lsn >= self.writer.term_lsn
 
     @property
     def size_bytes(self) -> int:
@@ -237,12 +237,12 @@ class Journal(pysyncobj.journal.Journal):
         """Start writing all buffered changes, now or after the batch in progress. Does not block."""
         self.writer.flush()
 
-    def when_synced(self, position: int, callback: Callable[[], None]) -> None:
-        """Call `callback` once `synced_position >= position`, immediately if that is already true.
+    def when_synced(self, lsn: int, callback: Callable[[], None]) -> None:
+        """Call `callback` once `synced_lsn >= lsn`, immediately if that is already true.
 
         Does not flush. The callback is never called if the journal fails or is closed first.
         """
-        self.writer.when_synced(position, callback)
+        self.writer.when_synced(lsn, callback)
 
     def onOneSecondTimer(self) -> None:
         """Retry a write that hit a full disk, and flush or seal the journal. Call this every second."""

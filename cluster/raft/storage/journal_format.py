@@ -9,14 +9,14 @@ which names the last segment. A segment is a header, stored as a checked block, 
     TERM    u64 term, u8 voted, node id       sets the current term and vote
     CUT     u64 index                         truncates the log from `index` onwards; 0 clears it
     RESET   u64 index, u64 term               replaces the log with this entry, with an empty command
-    MARK    8 bytes salt, u64 position, u64 commit hint
+    MARK    8 bytes salt, u64 LSN, u64 commit hint
 
 Checksums are chained, also across segments: each record's CRC seeds the next. A missing, duplicated or
 reordered record is therefore detected like a corrupt one. Records other than marks are numbered from 1 over
-the life of the journal, and a record's number is its *position*.
+the life of the journal, and a record's number is its *log sequence number* (LSN).
 
 Marks distinguish corruption from a torn write. Every batch starts with a mark, and is written only after the
-previous batch was synced. A mark with position `n` thus proves that all records before `n` were durable, so
+previous batch was synced. A mark with LSN `n` thus proves that all records before `n` were durable, so
 an invalid record before it is corruption. Marks can be found in corrupt data by their salt: eight random
 bytes from the segment header, which a command can contain only by chance. A mark is outside the checksum
 chain, and its CRC is seeded with 0.
@@ -71,7 +71,7 @@ class SegmentHeader(msgspec.Struct, frozen=True, array_like=True):
     node_id: str
     cluster_id: str
     salt: bytes
-    position: int  # The position of the last record before this segment.
+    lsn: int  # The LSN of the last record before this segment.
     chain: int  # The checksum that seeds this segment's first record.
     next_index: int  # The index that the next entry must have; 0 if any is allowed.
     term: int
@@ -177,14 +177,14 @@ def encode_reset(index: int, term: int, seed: int) -> tuple[bytes, int]:
     return _record(RESET, ENTRY_PAYLOAD.pack(index, term), seed)
 
 
-def encode_mark(salt: bytes, position: int, commit_hint: int) -> bytes:
-    """Encode the mark that starts a batch. `position` is the position of the batch's first record."""
-    record, _ = _record(MARK, _MARK_PAYLOAD.pack(salt, position, commit_hint), 0)
+def encode_mark(salt: bytes, lsn: int, commit_hint: int) -> bytes:
+    """Encode the mark that starts a batch. `lsn` is the LSN of the batch's first record."""
+    record, _ = _record(MARK, _MARK_PAYLOAD.pack(salt, lsn, commit_hint), 0)
     return record
 
 
 def highest_mark(data: bytes, start: int, salt: bytes) -> int:
-    """Return the highest position in any valid mark at or after the byte offset `start`; 0 if there is none."""
+    """Return the highest LSN in any valid mark at or after the byte offset `start`; 0 if there is none."""
     highest = 0
     at = data.find(salt, start)
     while at >= 0:
@@ -193,8 +193,8 @@ def highest_mark(data: bytes, start: int, salt: bytes) -> int:
         if begin >= start and end <= len(data):
             crc, length, kind = FRAME.unpack_from(data, begin)
             if kind == MARK and length == _MARK_PAYLOAD.size and crc32(data[begin + CRC.size : end]) == crc:
-                _, position, _ = _MARK_PAYLOAD.unpack_from(data, at)
-                highest = max(highest, position)
+                _, lsn, _ = _MARK_PAYLOAD.unpack_from(data, at)
+                highest = max(highest, lsn)
         at = data.find(salt, at + 1)
     return highest
 
@@ -216,7 +216,7 @@ class Replay:
     term: int = 0
     voted_for: str | None = None
     commit_hint: int = 0
-    position: int = 0
+    lsn: int = 0
     checksum: int = 0  # The last record's checksum, which seeds the next.
     next_index: int = 0  # The index that the next entry must have; 0 if any is allowed.
 
@@ -253,7 +253,7 @@ class Replay:
             checksum, next_index, at = crc, index + 1, following
         if len(log) > count:
             segment.entries.extend(index_of(log[count]), index_of(log[-1]))
-            self.position += len(log) - count
+            self.lsn += len(log) - count
             self.checksum, self.next_index = checksum, next_index
         return at
 
@@ -269,9 +269,9 @@ class Replay:
         if crc32(data[offset + CRC.size : following], 0 if kind == MARK else self.checksum) != crc:
             raise RecordInvalidError(offset, "the checksum of the record does not match")
         if kind == MARK and length == _MARK_PAYLOAD.size:
-            record_salt, position, commit_hint = _MARK_PAYLOAD.unpack_from(data, payload)
-            if record_salt != salt or position != self.position + 1:
-                raise RecordInvalidError(offset, "a mark has the wrong salt or position")
+            record_salt, lsn, commit_hint = _MARK_PAYLOAD.unpack_from(data, payload)
+            if record_salt != salt or lsn != self.lsn + 1:
+                raise RecordInvalidError(offset, "a mark has the wrong salt or LSN")
             self.commit_hint = max(self.commit_hint, commit_hint)
             return following
         if kind == TERM and length >= _TERM_PAYLOAD.size:
@@ -294,7 +294,7 @@ class Replay:
         else:
             raise RecordInvalidError(offset, f"there is no record of kind {kind} and length {length}")
         self.checksum = crc
-        self.position += 1
+        self.lsn += 1
         return following
 
     def _cut(self, index: int, segments: list[Segment]) -> None:

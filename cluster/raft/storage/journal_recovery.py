@@ -98,7 +98,7 @@ def create(disk: Disk, identity: Identity, salt: bytes) -> RecoveredJournal:
         node_id=identity.node_id,
         cluster_id=identity.cluster_id,
         salt=salt,
-        position=0,
+        lsn=0,
         chain=0,
         next_index=0,
         term=0,
@@ -143,10 +143,10 @@ def _recover(disk: Disk, identity: Identity, replay: Replay) -> RecoveredJournal
         salt = header.salt
         if not segments:
             # Compaction may have deleted earlier segments, so start from the state in this header.
-            replay.position = header.position
+            replay.lsn = header.lsn
             replay.checksum = header.chain
             replay.next_index = header.next_index
-        elif (header.position, header.chain) != (replay.position, replay.checksum):
+        elif (header.lsn, header.chain) != (replay.lsn, replay.checksum):
             raise startup_error(
                 "The journal is damaged: a segment does not follow from the previous one",
                 segment_name(number),
@@ -158,10 +158,10 @@ def _recover(disk: Disk, identity: Identity, replay: Replay) -> RecoveredJournal
             replay.read(data, start, salt, segments)
         except RecordInvalidError as error:
             # The invalid record was once durable if a later batch follows it, in another segment or in this
-            # one. A mark at the record's own position starts its own batch, and proves nothing.
-            invalid_position = replay.position + 1
-            last_batch_position = highest_mark(data, error.offset + 1, salt)  # 0 if no mark follows.
-            if number != numbers[-1] or last_batch_position > invalid_position:
+            # one. A mark at the record's own LSN starts its own batch, and proves nothing.
+            invalid_lsn = replay.lsn + 1
+            last_batch_lsn = highest_mark(data, error.offset + 1, salt)  # 0 if no mark follows.
+            if number != numbers[-1] or last_batch_lsn > invalid_lsn:
                 raise startup_error(
                     f"The journal is damaged: {error.reason}, and newer records follow it",
                     f"{segment_name(number)}, byte {error.offset} of {len(data)}",

@@ -1,13 +1,13 @@
 """The write side of the journal: a write-ahead log with group commit.
 
 `Journal` passes every change to `JournalWriter`, which encodes it into a buffer and assigns it the next
-position. `flush` hands the buffer to the sync thread as one batch. When the batch has been written and
-synced, `synced_position` advances and the waiting callbacks run. The next batch accumulates in the meantime,
+LSN. `flush` hands the buffer to the sync thread as one batch. When the batch has been written and
+synced, `synced_lsn` advances and the waiting callbacks run. The next batch accumulates in the meantime,
 and the event loop never touches the disk.
 
 If the disk is full, `disk_full` is set, and the batch stays in memory and is retried every second. A failed
 fsync is fatal, because the contents of the disk are unknown afterwards: `on_fatal` is called once, and
-`synced_position` never advances again.
+`synced_lsn` never advances again.
 
 Each batch starts with a mark, which recovery takes as proof that everything before it was durable. A batch
 must therefore never be written before the previous one is synced.
@@ -55,7 +55,7 @@ class _Batch:
     """The records that the sync thread writes with one fsync."""
 
     data: bytearray
-    last_position: int
+    last_lsn: int
     last_index: int  # Lowered if the log is truncated below this index before the batch is synced.
     segment_number: int
     file: File  # The segment to append to. Replaced with the new segment once `header` is written.
@@ -67,7 +67,7 @@ class _Batch:
 class _LogState(NamedTuple):
     """The journal's state between two records. The fields are in the order of `SegmentHeader`."""
 
-    position: int
+    lsn: int
     checksum: int
     next_index: int
     term: int
@@ -75,7 +75,7 @@ class _LogState(NamedTuple):
 
 
 class _Removable(NamedTuple):
-    position: int  # The file may be deleted once this position is durable.
+    lsn: int  # The file may be deleted once this LSN is durable.
     segment_name: str
 
 
@@ -110,10 +110,10 @@ class JournalWriter:
         self.term = replay.term
         self.voted_for = replay.voted_for
         self.commit_hint = replay.commit_hint
-        self.last_position = replay.position
-        self.term_position = replay.position  # Once this position is durable, so are the term and the vote.
-        # The last durable record and entry. A truncation lowers the index, but never the position.
-        self.synced_position = replay.position
+        self.last_lsn = replay.lsn
+        self.term_lsn = replay.lsn  # Once this LSN is durable, so are the term and the vote.
+        # The last durable record and entry. A truncation lowers the index, but never the LSN.
+        self.synced_lsn = replay.lsn
         self.synced_index = self._last_index
         self.disk_full = False
 
@@ -130,9 +130,9 @@ class JournalWriter:
         self._batch: _Batch | None = None
         self._is_writing = False  # Whether the sync thread has `_batch`. False while it waits for space.
         self._is_sealed = False  # Whether the latest batch is only a mark; see `retry_or_seal`.
-        self._last_truncation = 0  # The position of the last record that truncated the log.
+        self._last_truncation = 0  # The LSN of the last record that truncated the log.
         self._removable: deque[_Removable] = deque()
-        # A min-heap of (position, tie-breaker, callback).
+        # A min-heap of (LSN, tie-breaker, callback).
         self._callbacks: list[tuple[int, int, Callable[[], None]]] = []
         self._callback_numbers = itertools.count()
         self._has_failed = False
@@ -149,7 +149,7 @@ class JournalWriter:
         buffer += rest
         buffer += command
         self.next_index = index + 1
-        self.last_position += 1
+        self.last_lsn += 1
         entries = self._buffer_entries
         entries.first = entries.first or index
         entries.last = index
@@ -158,7 +158,7 @@ class JournalWriter:
         assert term >= self.term, f"term {term} cannot follow term {self.term}"
         self.term, self.voted_for = term, voted_for
         self._record(encode_term(term, voted_for, self._checksum))
-        self.term_position = self.last_position
+        self.term_lsn = self.last_lsn
 
     def record_truncate(self, index: int) -> None:
         """Record a truncation from `index` onwards. With 0, the log is cleared and may continue at any index."""
@@ -172,16 +172,16 @@ class JournalWriter:
         self._remove_entries(0)  # Index 0 removes all entries.
         self.next_index = index + 1
         self._buffer_entries.extend(index, index)
-        self.when_synced(self.last_position, lambda: self.remove_segments(index))
+        self.when_synced(self.last_lsn, lambda: self.remove_segments(index))
 
     def _record(self, encoded: tuple[bytes, int]) -> None:
         record, self._checksum = encoded
         self._buffer += record
-        self.last_position += 1
+        self.last_lsn += 1
 
     def _remove_entries(self, index: int) -> None:
         """Drop the entries from `index` onwards from the bookkeeping, so that they no longer count as synced."""
-        self._last_truncation = self.last_position
+        self._last_truncation = self.last_lsn
         below = max(index - 1, 0)
         for segment in self._segments:
             segment.entries.truncate(index)
@@ -200,11 +200,11 @@ class JournalWriter:
         if self._buffer and self._batch is None:
             self._begin_batch()
 
-    def when_synced(self, position: int, callback: Callable[[], None]) -> None:
-        if position <= self.synced_position:
+    def when_synced(self, lsn: int, callback: Callable[[], None]) -> None:
+        if lsn <= self.synced_lsn:
             callback()
         else:
-            heapq.heappush(self._callbacks, (position, next(self._callback_numbers), callback))
+            heapq.heappush(self._callbacks, (lsn, next(self._callback_numbers), callback))
 
     def retry_or_seal(self) -> None:
         """Retry a batch that hit a full disk, flush the buffer, or seal an idle journal. Called every second.
@@ -219,7 +219,7 @@ class JournalWriter:
                 self._submit(self._batch)
         elif self._buffer:
             self.flush()
-        elif not self._is_sealed and self.synced_position:
+        elif not self._is_sealed and self.synced_lsn:
             self._begin_batch()
 
     def close(self) -> None:
@@ -252,11 +252,11 @@ class JournalWriter:
         self._syncer.submit(finish, lambda _outcome: None)
 
     def _state(self) -> _LogState:
-        return _LogState(self.last_position, self._checksum, self.next_index, self.term, self.voted_for)
+        return _LogState(self.last_lsn, self._checksum, self.next_index, self.term, self.voted_for)
 
     def _next_batch(self) -> _Batch:
         """Turn the buffer into a batch, rolling over to a new segment if the current segment is full."""
-        previous_position = self._buffer_start.position
+        previous_lsn = self._buffer_start.lsn
         # Limit the hint to durable entries, because it must stay valid even if this batch is torn.
         commit_hint = min(self.commit_hint, self.synced_index)
         header = None
@@ -270,14 +270,14 @@ class JournalWriter:
                 segment.number, node_id, cluster_id, self._salt, *self._buffer_start, commit_hint
             )
         data = self._buffer
-        data[:0] = encode_mark(self._salt, previous_position + 1, commit_hint)  # Prepends the mark.
-        self._is_sealed = self.last_position == previous_position  # The buffer had no records.
+        data[:0] = encode_mark(self._salt, previous_lsn + 1, commit_hint)  # Prepends the mark.
+        self._is_sealed = self.last_lsn == previous_lsn  # The buffer had no records.
         segment.size_bytes += len(data)
         segment.entries.extend(self._buffer_entries.first, self._buffer_entries.last)
         self._buffer = bytearray()
         self._buffer_entries = IndexRange()
         self._buffer_start = self._state()
-        return _Batch(data, self.last_position, self._last_index, segment.number, self._file, header)
+        return _Batch(data, self.last_lsn, self._last_index, segment.number, self._file, header)
 
     def _begin_batch(self) -> None:
         if not self._has_failed and not self._is_closed:
@@ -314,7 +314,7 @@ class JournalWriter:
         self._file = batch.file
         self._last_stored_segment = batch.segment_number
         self._batch = None
-        self.synced_position = batch.last_position
+        self.synced_lsn = batch.last_lsn
         self.synced_index = batch.last_index
         if self.on_written is not None:
             self.on_written(batch.seconds)
@@ -323,8 +323,8 @@ class JournalWriter:
             self._begin_batch()
         self._remove_files()
         while self._callbacks:
-            position, _, callback = self._callbacks[0]
-            if position > self.synced_position:
+            lsn, _, callback = self._callbacks[0]
+            if lsn > self.synced_lsn:
                 break
             heapq.heappop(self._callbacks)
             callback()
@@ -380,7 +380,7 @@ class JournalWriter:
 
     def _remove_files(self) -> None:
         names = []
-        while self._removable and self._removable[0].position <= self.synced_position:
+        while self._removable and self._removable[0].lsn <= self.synced_lsn:
             names.append(self._removable.popleft().segment_name)
         if not names:
             return

@@ -45,7 +45,7 @@ def test_waiting_reads_share_one_round_and_write_nothing() -> None:
     for _ in range(15):
         node.acknowledge("n2", node.core.state.last_index)
         node.advance(0.2)  # Wait until the journal is sealed.
-    last, written, steps = node.core.state.last_index, node.core.state.journal.last_position, node.disk.steps
+    last, written, steps = node.core.state.last_index, node.core.state.journal.last_lsn, node.disk.steps
     node.sent.clear()
     done: list[bool] = []
     for _ in range(100):
@@ -59,7 +59,7 @@ def test_waiting_reads_share_one_round_and_write_nothing() -> None:
     node.advance(0.0)
     node.receive("n2", ProbeAck(term, node.of(Probe)[-1].round, node.of(Probe)[-1].sent_at))
     assert done == [True] * 101
-    assert (node.core.state.last_index, node.core.state.journal.last_position) == (last, written)
+    assert (node.core.state.last_index, node.core.state.journal.last_lsn) == (last, written)
     assert node.disk.steps == steps, "nothing was written"
 
 

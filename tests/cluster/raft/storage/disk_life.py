@@ -59,7 +59,7 @@ async def run_workload(folder: Path, point: str, rounds: int, report_line: objec
             journal.add(command(index), index, term)
         journal.flush()
         synced: asyncio.Future[None] = loop.create_future()
-        journal.when_synced(journal.last_position, lambda synced=synced: synced.set_result(None))
+        journal.when_synced(journal.last_lsn, lambda synced=synced: synced.set_result(None))
         await synced
         report_line("synced", journal.synced_index, term)
         journal.onOneSecondTimer()

@@ -163,7 +163,7 @@ async def test_a_journal_and_a_snapshot_on_the_real_disk(tmp_path: Path) -> None
             journal.add(b"command %d" % index, index, restart + 1)
             journal.flush()
         synced: asyncio.Future[None] = loop.create_future()
-        journal.when_synced(journal.last_position, lambda synced=synced: synced.set_result(None))  # type: ignore[misc]
+        journal.when_synced(journal.last_lsn, lambda synced=synced: synced.set_result(None))  # type: ignore[misc]
         await asyncio.wait_for(synced, 10)
         written: asyncio.Future[OSError | None] = loop.create_future()
         writer = store.writer(journal.last_index, restart + 1, b"config")
@@ -213,7 +213,7 @@ async def test_new_segment_waits_for_a_free_file_descriptor(tmp_path: Path) -> N
     journal.onOneSecondTimer()
     assert await asyncio.wait_for(full.get(), 10) is False
     synced: asyncio.Future[None] = loop.create_future()
-    journal.when_synced(journal.last_position, lambda: synced.set_result(None))
+    journal.when_synced(journal.last_lsn, lambda: synced.set_result(None))
     await asyncio.wait_for(synced, 10)
     assert not fatal
     journal.close()

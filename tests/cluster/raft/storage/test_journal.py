@@ -45,7 +45,7 @@ class Harness:
     def note(self) -> None:
         journal = self.journal
         term, vote = journal.getCurrentTerm(), journal.getVotedForNodeId()
-        self.states[journal.last_position] = (tuple(self.full_log), term, vote)
+        self.states[journal.last_lsn] = (tuple(self.full_log), term, vote)
 
     def add(self, *commands: bytes) -> None:
         for command in commands:
@@ -116,8 +116,8 @@ class Harness:
 
 def check_state(found: Journal, states: dict[int, State], at_least: int, compacted: int) -> None:
     """Assert that the recovered journal matches a modeled state at position `at_least` or later."""
-    assert found.last_position >= at_least
-    log, term, vote = states[found.last_position]
+    assert found.last_lsn >= at_least
+    log, term, vote = states[found.last_lsn]
     assert (found.getCurrentTerm(), found.getVotedForNodeId()) == (term, vote)
     entries = tuple(found[:])
     if log:
@@ -157,7 +157,7 @@ def test_crash_at_any_step_keeps_what_was_synced(
         try:
             for action in actions:
                 harness.act(action, rng)
-                position = harness.journal.last_position
+                position = harness.journal.last_lsn
                 harness.journal.when_synced(
                     position, lambda position=position, reported=reported: reported.add(position)
                 )
@@ -169,7 +169,7 @@ def test_crash_at_any_step_keeps_what_was_synced(
         except Crash:
             pass
         assert not harness.fatal
-        synced = max([harness.journal.synced_position, *reported])
+        synced = max([harness.journal.synced_lsn, *reported])
         disk = disk.crash(rng, power=power)
         while True:
             # A crash during recovery must be harmless too.
@@ -187,7 +187,7 @@ def test_crash_at_any_step_keeps_what_was_synced(
         known = {i: entry for i, entry in harness.committed.items() if i <= following.journal.last_index}
         hinted = {entry[1]: entry for entry in following.journal[:] if 1 < entry[1] <= hint}
         following.committed = known | hinted
-        log = harness.states[following.journal.last_position][0]
+        log = harness.states[following.journal.last_lsn][0]
         following.full_log = list(log)
         following.compacted = harness.compacted
         following.note()
@@ -195,7 +195,7 @@ def test_crash_at_any_step_keeps_what_was_synced(
     disk.steps_left = None
     harness.add(b"still works")
     harness.settle()
-    assert harness.journal.synced_position == harness.journal.last_position
+    assert harness.journal.synced_lsn == harness.journal.last_lsn
 
 
 def filled(seed: int = 0, *, sealed: bool = True) -> Harness:
@@ -230,15 +230,15 @@ def test_flipped_bit_never_yields_corrupt_entries(data: st.DataObject) -> None:
         assert "journal" in str(error)
         return
     # Only the seal can be mistaken for a torn tail, and dropping it loses nothing.
-    assert journal.last_position == harness.journal.last_position
-    check_state(journal, harness.states, harness.journal.synced_position, 1)
+    assert journal.last_lsn == harness.journal.last_lsn
+    check_state(journal, harness.states, harness.journal.synced_lsn, 1)
 
 
 def test_flipped_bit_in_an_unsealed_segment_loses_at_most_the_last_batch() -> None:
     harness = filled(sealed=False)
     files = harness.disk.files()
     last = max(name for name in files if name.endswith(".log"))
-    before_last_batch = harness.journal.last_position - 1
+    before_last_batch = harness.journal.last_lsn - 1
     for bit in range(len(files[last]) * 8):
         damaged = bytearray(files[last])
         damaged[bit // 8] ^= 1 << bit % 8
@@ -247,7 +247,7 @@ def test_flipped_bit_in_an_unsealed_segment_loses_at_most_the_last_batch() -> No
         except ConsensusStartError:
             continue
         # Without a seal, corruption in the last batch is indistinguishable from a torn write.
-        assert journal.last_position >= before_last_batch
+        assert journal.last_lsn >= before_last_batch
         check_state(journal, harness.states, before_last_batch, 1)
 
 
@@ -339,9 +339,7 @@ def test_group_commit_batches_writes_during_a_sync() -> None:
     called: list[int] = []
     for number in range(50):
         harness.add(b"x")
-        harness.journal.when_synced(
-            harness.journal.last_position, lambda number=number: called.append(number)
-        )
+        harness.journal.when_synced(harness.journal.last_lsn, lambda number=number: called.append(number))
         harness.journal.flush()
     assert not called
     assert harness.runtime.syncer.step()
@@ -350,13 +348,13 @@ def test_group_commit_batches_writes_during_a_sync() -> None:
     assert harness.runtime.syncer.step()
     assert called == list(range(50))
     assert harness.disk.syncs - before == 2
-    assert harness.journal.synced_position == harness.journal.last_position
+    assert harness.journal.synced_lsn == harness.journal.last_lsn
 
 
 def test_when_synced_calls_back_immediately_for_a_synced_position() -> None:
     harness = filled()
     called: list[bool] = []
-    harness.journal.when_synced(harness.journal.synced_position, lambda: called.append(True))
+    harness.journal.when_synced(harness.journal.synced_lsn, lambda: called.append(True))
     assert called == [True]
 
 
@@ -392,11 +390,11 @@ def test_torn_batch_never_commits_the_entries_it_would_overwrite() -> None:
 
 def test_failed_sync_is_fatal_once_and_never_counts_as_synced() -> None:
     harness = filled()
-    synced = harness.journal.synced_position
+    synced = harness.journal.synced_lsn
     called: list[bool] = []
     harness.disk.fail_sync = True
     harness.add(b"lost")
-    harness.journal.when_synced(harness.journal.last_position, lambda: called.append(True))
+    harness.journal.when_synced(harness.journal.last_lsn, lambda: called.append(True))
     harness.settle()
     harness.disk.fail_sync = False
     harness.add(b"more")
@@ -405,7 +403,7 @@ def test_failed_sync_is_fatal_once_and_never_counts_as_synced() -> None:
     harness.runtime.syncer.drain()
     assert len(harness.fatal) == 1
     assert "input/output error" in harness.fatal[0]
-    assert harness.journal.synced_position == synced
+    assert harness.journal.synced_lsn == synced
     assert not called
 
 
@@ -420,7 +418,7 @@ def test_failed_write_is_fatal() -> None:
 @pytest.mark.parametrize("free_bytes", range(0, 700, 9))
 def test_a_disk_full_at_any_byte_loses_nothing_and_recovers(free_bytes: int) -> None:
     harness = filled()
-    synced = harness.journal.synced_position
+    synced = harness.journal.synced_lsn
     harness.disk.capacity_bytes = harness.disk.used() + free_bytes
     for number in range(30):
         if harness.journal.disk_full:
@@ -428,29 +426,29 @@ def test_a_disk_full_at_any_byte_loses_nothing_and_recovers(free_bytes: int) -> 
         harness.add(b"command %d" % number)
         harness.settle()
     assert harness.full == [True]
-    position = harness.journal.last_position
+    position = harness.journal.last_lsn
     with pytest.raises(DiskFullError):
         harness.add(b"refused")
-    assert harness.journal.last_position == position
+    assert harness.journal.last_lsn == position
     harness.vote(9, "n3")  # The vote cannot be persisted yet, so it must not count as synced.
     harness.settle()
     harness.journal.onOneSecondTimer()
     harness.runtime.syncer.drain()
     assert harness.journal.disk_full
-    assert harness.journal.synced_position < harness.journal.last_position
+    assert harness.journal.synced_lsn < harness.journal.last_lsn
     # A kill at this point must preserve everything that was synced.
     check_state(Harness(FakeDisk(harness.disk.files()), create=False).journal, harness.states, synced, 1)
     harness.disk.capacity_bytes = None
     harness.journal.onOneSecondTimer()
     harness.runtime.syncer.drain()
     assert harness.full == [True, False]
-    assert harness.journal.synced_position == harness.journal.last_position
+    assert harness.journal.synced_lsn == harness.journal.last_lsn
     harness.add(b"goes on")
     harness.settle()
     check_state(
         Harness(FakeDisk(harness.disk.files()), create=False).journal,
         harness.states,
-        harness.journal.synced_position,
+        harness.journal.synced_lsn,
         1,
     )
     assert not harness.fatal
