@@ -10,7 +10,7 @@ from cluster.api import types as t
 from peer.manifest import Page
 from peer.sharing.held import OfferedManifest, OfferState
 from peer.storage.store import Store
-from peer.tracker.group_view import GroupView, position_of
+from peer.tracker.group_view import GroupView, version_key
 from state_machine import limits
 
 # Without a working copy, how long the row of a deleted share stays, and how long a row without pieces stays.
@@ -77,7 +77,7 @@ def is_still_listed(held: OfferedManifest, listed: Sequence[t.FileView]) -> bool
 
 
 def have_common_version(some: Iterable[t.FileView], others: Iterable[t.FileView]) -> bool:
-    return not set(map(position_of, some)).isdisjoint(map(position_of, others))
+    return not set(map(version_key, some)).isdisjoint(map(version_key, others))
 
 
 def version_labels(versions: Iterable[t.FileView]) -> list[tuple[int, str, int]]:

@@ -28,7 +28,7 @@ from peer.sync.scan.scanner import Scanner
 from peer.sync.state import folder_settings, transitions
 from peer.sync.state.copies import LiveCopy, Transition, WorkingCopies
 from peer.tracker.agent import TrackerAgent
-from peer.tracker.group_view import position_of
+from peer.tracker.group_view import version_key
 from trimaran.errors import ConflictError
 from trimaran.tasks import finish_in_thread
 
@@ -91,7 +91,7 @@ class Binder:
                 message = f"the trackers have lost {copy.label}; its owner must publish it again"
                 raise ConflictError(message, code="ahead")
             await self._divergent.merge(
-                live, situation, MergeVersions(0, position_of(base), position_of(base))
+                live, situation, MergeVersions(0, version_key(base), version_key(base))
             )
         elif base is not None and _continues(other, base):
             await self._copies.recover_rows(live)

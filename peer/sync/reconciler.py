@@ -39,7 +39,7 @@ from peer.sync.receive.manifest_search import ManifestSearch
 from peer.sync.state import transitions
 from peer.sync.state.copies import LiveCopy, WorkingCopies
 from peer.tracker.agent import TrackerAgent
-from peer.tracker.group_view import GroupView, position_of
+from peer.tracker.group_view import GroupView, version_key
 from trimaran.errors import TrimaranError
 from trimaran.home import DAEMON_LOG
 from trimaran.network.backoff import backoff_seconds
@@ -130,7 +130,7 @@ class Reconciler:
             disk=live.local.disk,
             user=self._agent.user,
             is_offline=self._agent.trackers_unreachable,
-            held=set(map(position_of, self._offers.offered_versions(copy.group, copy.share_id))),
+            held=set(map(version_key, self._offers.offered_versions(copy.group, copy.share_id))),
             unavailable=live.unavailable,
             failures=live.failures,
             now=now,

@@ -138,10 +138,10 @@ class GroupView:
             self._ids_by_name[head.name] = head.file_id
 
 
-Position: TypeAlias = tuple[int, int]  # An era and a version id.
+VersionKey: TypeAlias = tuple[int, int]  # An era and a version id.
 
 
-def position_of(version: t.FileView) -> Position:
+def version_key(version: t.FileView) -> VersionKey:
     """Return a key that identifies a version and orders it by age, also across restores of the trackers."""
     return version.era, version.version_id
 

@@ -47,7 +47,7 @@ from peer.sync.planning.versions import (
     replacement_of_base,
     target_version,
 )
-from peer.tracker.group_view import position_of
+from peer.tracker.group_view import version_key
 from trimaran.reports import SyncMode, SyncState
 
 # The steps that apply, most urgent first. `next_step` takes the first step that is not backing off, so the
@@ -60,7 +60,7 @@ Candidates: TypeAlias = Iterator[Step | Status]
 def _plan_two_way(situation: Situation, folder: FolderConfig, head: t.FileView) -> Candidates:
     copy, target = situation.copy, target_version(situation)
     # A version that builds on an earlier one would take the head's changes away from the devices that can read it.
-    if (unreadable := situation.unavailable.get(position_of(head))) and unreadable.code == "upgrade-needed":
+    if (unreadable := situation.unavailable.get(version_key(head))) and unreadable.code == "upgrade-needed":
         yield unreadable
     yield from _adopt_existing_files(situation, folder, head)
     if _has_other_base(copy, head) and situation.history is None:
@@ -94,7 +94,7 @@ def _plan_send_only(situation: Situation, folder: FolderConfig, head: t.FileView
             yield ahead_status(situation, base)
         # A two-way folder completes a busy version whose author is away. That must not stop the author.
         is_safe = fate_of(situation, base) in (Fate.LISTED, Fate.PRUNED)
-        if base.is_busy and is_safe and head.includes(base) and position_of(head) in situation.held:
+        if base.is_busy and is_safe and head.includes(base) and version_key(head) in situation.held:
             yield Advance(head.version_id)
     if has_version(copy, head) and _awaits_manifest(situation, head):
         yield SYNCING
@@ -205,8 +205,8 @@ def _has_other_base(copy: WorkingCopy, head: t.FileView) -> bool:
 
 def _awaits_manifest(situation: Situation, head: t.FileView) -> bool:
     """Whether the search for the head's manifest has neither succeeded nor timed out yet."""
-    is_missing = position_of(head) in map(position_of, missing_versions(situation))
-    return is_missing and position_of(head) not in situation.unavailable
+    is_missing = version_key(head) in map(version_key, missing_versions(situation))
+    return is_missing and version_key(head) not in situation.unavailable
 
 
 def _is_current(copy: WorkingCopy, folder: FolderConfig, target: t.FileView) -> bool:

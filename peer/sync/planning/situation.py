@@ -11,7 +11,7 @@ from msgspec import Struct
 from cluster.api import types as t
 from peer.home.records import FolderConfig, GetRequest, PathIssue, ShareRequest, WorkingCopy
 from peer.storage.plan import Policy
-from peer.tracker.group_view import GroupView, Position, position_of
+from peer.tracker.group_view import GroupView, VersionKey, version_key
 from trimaran.reports import SyncState
 
 
@@ -119,8 +119,8 @@ class MergeVersions(Step):
     """Publish the merge of two versions, unless the head has moved. A lost base is merged with itself."""
 
     parent_id: int
-    ours: Position  # The base, or a version that includes it.
-    theirs: Position
+    ours: VersionKey  # The base, or a version that includes it.
+    theirs: VersionKey
 
 
 class Recreate(Step):
@@ -177,8 +177,8 @@ class Situation(Struct, frozen=True, kw_only=True):
     disk: DiskState
     user: str = ""  # The signed-in user, as the trackers name the author of a version.
     is_offline: bool = False  # No tracker has responded lately.
-    held: Collection[Position] = ()  # The versions whose manifests this device offers, and the lost ones.
-    unavailable: Mapping[Position, Status] = {}  # The versions whose manifests did not arrive in time.
+    held: Collection[VersionKey] = ()  # The versions whose manifests this device offers, and the lost ones.
+    unavailable: Mapping[VersionKey, Status] = {}  # The versions whose manifests did not arrive in time.
     failures: Mapping[type, Failure] = {}  # The latest failure of each type of step.
     now: float = 0.0  # On the clock of `Failure.retry_at`.
     exclusion: str = ""  # "excluded" or "not-included" if the folder's patterns leave out the whole share.
@@ -200,12 +200,12 @@ class Situation(Struct, frozen=True, kw_only=True):
 
     def is_listed(self, version: t.FileView) -> bool:
         """Whether a version is in the loaded history."""
-        return position_of(version) in map(position_of, self.history or ())
+        return version_key(version) in map(version_key, self.history or ())
 
-    def version(self, position: Position) -> t.FileView:
+    def version(self, key: VersionKey) -> t.FileView:
         """Return the version that a step names, which is either listed or the base."""
         known = filter(None, (self.head, *(self.history or ()), self.copy.base))
-        return next(version for version in known if position_of(version) == position)
+        return next(version for version in known if version_key(version) == key)
 
     def version_that_wrote(self, stamp: int) -> t.FileView:
         """Return the listed version with a stamp, or the base if that version has been pruned."""

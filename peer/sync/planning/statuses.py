@@ -19,7 +19,7 @@ from peer.sync.planning.versions import (
     missing_versions,
     target_version,
 )
-from peer.tracker.group_view import position_of
+from peer.tracker.group_view import version_key
 from trimaran.formatting import format_names
 from trimaran.hints import command_line
 from trimaran.reports import SyncState
@@ -104,7 +104,7 @@ def why_skipped(situation: Situation, folder: FolderConfig, head: t.FileView) ->
 def missing_version_status(situation: Situation) -> Status | None:
     """Return the status of the search for the newest manifest that is missing, or None if none is."""
     missing = missing_versions(situation)
-    return situation.unavailable.get(position_of(missing[0]), SYNCING) if missing else None
+    return situation.unavailable.get(version_key(missing[0]), SYNCING) if missing else None
 
 
 def ahead_status(situation: Situation, base: t.FileView) -> Status:

@@ -20,7 +20,7 @@ from peer.sync.planning.situation import (
     Presence,
     Situation,
 )
-from peer.tracker.group_view import position_of
+from peer.tracker.group_view import version_key
 
 
 class Fate(Enum):
@@ -37,7 +37,7 @@ def fate_of(situation: Situation, version: t.FileView) -> Fate:
     if situation.is_listed(version):
         return Fate.LISTED
     # Only lost versions stay held without being listed. With another share id, the whole share was lost.
-    if position_of(version) in situation.held or version.file_id != situation.copy.share_id:
+    if version_key(version) in situation.held or version.file_id != situation.copy.share_id:
         return Fate.LOST
     return Fate.PRUNED_OR_WITHDRAWN if _has_withdrawal_since(situation, version) else Fate.PRUNED
 
@@ -48,7 +48,7 @@ def _has_withdrawal_since(situation: Situation, version: t.FileView) -> bool:
 
 def has_version(copy: WorkingCopy, version: t.FileView) -> bool:
     """Whether a version is the working copy's base. Some of its files may have yet to arrive."""
-    return copy.base is not None and position_of(copy.base) == position_of(version)
+    return copy.base is not None and version_key(copy.base) == version_key(version)
 
 
 def target_version(situation: Situation) -> t.FileView | None:
@@ -72,9 +72,9 @@ def target_version(situation: Situation) -> t.FileView | None:
         if replacement in held:
             return replacement
         # Wait for the replacement, and settle for a later version only once the search has timed out.
-        return successor if position_of(replacement) in situation.unavailable else None
+        return successor if version_key(replacement) in situation.unavailable else None
     # No version includes the base, so it was skipped and then withdrawn. Any later version undoes its changes.
-    return next((version for version in held if position_of(version) > position_of(base)), None)
+    return next((version for version in held if version_key(version) > version_key(base)), None)
 
 
 def missing_versions(situation: Situation) -> list[t.FileView]:
@@ -92,7 +92,7 @@ def missing_versions(situation: Situation) -> list[t.FileView]:
         is_author = copy.base is not None and copy.base.shared_by == situation.user
         is_synced = any(version.is_automatic for version in situation.history or [head])
         is_needed = is_author and is_synced and not (folder and folder.receives)
-        return [head] if is_needed and position_of(head) not in situation.held else []
+        return [head] if is_needed and version_key(head) not in situation.held else []
     if not (copy.base or head.parent_id) or not _is_wanted(situation, folder, head):
         return []
     known = [copy.base] if copy.base else []
@@ -101,7 +101,7 @@ def missing_versions(situation: Situation) -> list[t.FileView]:
     for version in reversed(situation.history or [head]):
         is_known = any(other.includes(version) for other in known)
         if version is replacement or not (is_known or 0 < folder.max_size_bytes < version.size_bytes):
-            (known if position_of(version) in situation.held else missing).append(version)
+            (known if version_key(version) in situation.held else missing).append(version)
     return missing
 
 
@@ -109,13 +109,13 @@ def due_merge(situation: Situation, head: t.FileView, ours: t.FileView) -> Merge
     """Return the step that merges a held version which `ours` lacks, or that lists the changes of `ours` again."""
     for theirs in _held_versions(situation, head):
         if not ours.includes(theirs):
-            return MergeVersions(head.version_id, position_of(ours), position_of(theirs))
+            return MergeVersions(head.version_id, version_key(ours), version_key(theirs))
     # A version that the trackers have lost has no swarm, so it cannot wait for a successor that is unavailable.
     absent = situation.unavailable if fate_of(situation, ours) is Fate.LOST else ()
     for version in reversed(situation.history or [head]):
-        if version.includes(ours) and position_of(version) not in absent:
+        if version.includes(ours) and version_key(version) not in absent:
             return None
-    return MergeVersions(head.version_id, position_of(ours), position_of(ours))
+    return MergeVersions(head.version_id, version_key(ours), version_key(ours))
 
 
 def replacement_of_base(situation: Situation) -> t.FileView | None:
@@ -139,7 +139,7 @@ def is_rollback(situation: Situation, head: t.FileView) -> bool:
         return False
     if fate_of(situation, copy.base) is Fate.PRUNED_OR_WITHDRAWN:
         return False
-    return all(version.is_automatic or position_of(version) <= position_of(copy.base) for version in history)
+    return all(version.is_automatic or version_key(version) <= version_key(copy.base) for version in history)
 
 
 def _may_be_withdrawn(situation: Situation, base: t.FileView) -> bool:
@@ -157,7 +157,7 @@ def _held_versions(situation: Situation, head: t.FileView) -> list[t.FileView]:
     if situation.folder is None or situation.folder.mode != "two-way":
         return []
     return [
-        version for version in reversed(situation.history or [head]) if position_of(version) in situation.held
+        version for version in reversed(situation.history or [head]) if version_key(version) in situation.held
     ]
 
 

@@ -23,7 +23,7 @@ from peer.sync.private_paths import ignores_of
 from peer.sync.state import folder_settings
 from peer.sync.state.copies import LiveCopy, WorkingCopies
 from peer.tracker.agent import TrackerAgent
-from peer.tracker.group_view import position_of
+from peer.tracker.group_view import version_key
 from state_machine.schema.names import is_key_user
 from trimaran.errors import ConflictError, TrimaranError
 from trimaran.formatting import format_count, format_names
@@ -108,7 +108,7 @@ class ReplaceGuard:
         return [
             version
             for version in history.versions
-            if base is None or position_of(version) > position_of(base)
+            if base is None or version_key(version) > version_key(base)
             if version.shared_by != self._agent.user or (version.is_automatic and head.editors == "all")
         ]
 

@@ -17,7 +17,7 @@ from peer.sync.failures import as_trimaran_error, status_after
 from peer.sync.planning.situation import Status
 from peer.sync.state.copies import LiveCopy, WorkingCopies
 from peer.tracker.agent import TrackerAgent
-from peer.tracker.group_view import position_of
+from peer.tracker.group_view import version_key
 from trimaran.errors import TrimaranError
 from trimaran.network.backoff import backoff_seconds
 from trimaran.reports import SyncState
@@ -42,18 +42,18 @@ class ManifestSearch:
 
         A newer version normally includes the older ones, so those are tried only once it has proved unavailable.
         """
-        wanted = {position_of(version): version for version in missing[:SEARCHES_PER_COPY_MAX]}
+        wanted = {version_key(version): version for version in missing[:SEARCHES_PER_COPY_MAX]}
         ended, base, head = live.searches.keys() - wanted.keys(), live.copy.base, live.head
         if ended and base and head and head.withdrawn_revision > base.version_id:
             # The source of a newer manifest may have the base's successor too, so the older searches start over.
-            ended = {position for position in live.searches if position <= max(ended)}
-        for position in ended:
-            live.searches.pop(position).cancel()
-            live.unavailable.pop(position, None)
-        for position, version in wanted.items():
-            if position not in live.searches:
-                live.searches[position] = self._tasks.start(self._search(live, version))
-            if position not in live.unavailable:
+            ended = {key for key in live.searches if key <= max(ended)}
+        for key in ended:
+            live.searches.pop(key).cancel()
+            live.unavailable.pop(key, None)
+        for key, version in wanted.items():
+            if key not in live.searches:
+                live.searches[key] = self._tasks.start(self._search(live, version))
+            if key not in live.unavailable:
                 return
             self._agent.views.track(live.copy.group, version.file_id)
 
@@ -68,11 +68,11 @@ class ManifestSearch:
 
         def report() -> None:
             if not request.answered.peer_ids:
-                live.unavailable[position_of(version)] = status
+                live.unavailable[version_key(version)] = status
                 self._copies.mark_dirty(live)
 
         # The newest version gets more time, because its publisher may not have announced it yet.
-        is_newest = not live.unavailable or position_of(version) > max(live.unavailable)
+        is_newest = not live.unavailable or version_key(version) > max(live.unavailable)
         timer = loop.call_later(timings.unavailable_seconds if is_newest else HEDGE_SECONDS, report)
         with ExitStack() as stack:
             stack.callback(timer.cancel)

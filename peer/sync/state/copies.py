@@ -39,7 +39,7 @@ from peer.sync.planning.situation import DiskState, Failure, Presence, Status, S
 from peer.sync.state import transitions
 from peer.sync.state.local_state import LocalState
 from peer.tracker.agent import TrackerAgent
-from peer.tracker.group_view import GroupView, GroupViews, Position
+from peer.tracker.group_view import GroupView, GroupViews, VersionKey
 from trimaran.errors import ConflictError, TrimaranError
 from trimaran.reports import OnProgress
 from trimaran.system.entries import remove_tree
@@ -67,8 +67,8 @@ class LiveCopy:
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     local: LocalState = field(default_factory=LocalState)  # The results of the latest scans.
     has_tried_adoption: bool = False  # Set when the `Adopt` step need not run again.
-    searches: dict[Position, asyncio.Task[None]] = field(default_factory=dict)  # For missing manifests.
-    unavailable: dict[Position, Status] = field(default_factory=dict)  # Why some of them have not arrived.
+    searches: dict[VersionKey, asyncio.Task[None]] = field(default_factory=dict)  # For missing manifests.
+    unavailable: dict[VersionKey, Status] = field(default_factory=dict)  # Why some of them have not arrived.
     # The hashes of the files that the last download still lacked, if no peer was sending any of them when it ended.
     unavailable_content: Collection[bytes] = ()
 

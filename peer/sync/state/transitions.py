@@ -55,7 +55,7 @@ from peer.home.records import (
     WorkingCopy,
 )
 from peer.sync.planning.losses import recent_tallies
-from peer.tracker.group_view import position_of
+from peer.tracker.group_view import version_key
 
 DATABASE_COPIES_MAX: Final = 64
 
@@ -68,7 +68,7 @@ def record_listing(copy: WorkingCopy, head: t.FileView, era: int) -> WorkingCopy
     copy = replace(copy, name=head.name, era=era, is_removed=False)
     if copy.base is None:
         return replace(copy, bound_to=head)
-    is_head = position_of(copy.base) == position_of(head)
+    is_head = version_key(copy.base) == version_key(head)
     return replace(copy, base=head if is_head else replace(copy.base, editors=head.editors))
 
 

@@ -24,7 +24,7 @@ from peer.sync.planning.versions import has_version
 from peer.sync.reconciler import Reconciler
 from peer.sync.state.copies import LiveCopy, WorkingCopies
 from peer.tracker.agent import TrackerAgent
-from peer.tracker.group_view import position_of
+from peer.tracker.group_view import version_key
 from trimaran.formatting import format_names
 from trimaran.hints import command_line
 from trimaran.reports import State, SyncState, Transfer
@@ -85,7 +85,7 @@ class TransferReports:
             if head is not None and copy.base is not None and not (copy.is_pinned or copy.pending):
                 is_behind = head.manifest_id != copy.base.manifest_id or not copy.is_complete
                 is_restored = live.view.era != copy.base.era
-                is_head_older = position_of(head) < position_of(copy.base)
+                is_head_older = version_key(head) < version_key(copy.base)
                 if is_behind and is_restored and is_head_older and folder is None:
                     share = command_line(
                         "share", copy.path, group=copy.group.name, name=head.name, replace=True, force=True

@@ -27,7 +27,7 @@ from peer.home.records import (
 )
 from peer.sync.planning.planner import next_step
 from peer.sync.planning.situation import DiskState, Failure, Presence, Situation, Status, Step
-from peer.tracker.group_view import GroupView, position_of
+from peer.tracker.group_view import GroupView, version_key
 from state_machine.schema.lineage import Lineage
 from trimaran.reports import SyncMode, SyncState
 
@@ -202,7 +202,7 @@ def situation_of(mode: SyncMode, facts: list[str]) -> Situation:
         folder=FolderConfig(group=GROUP, name="work", path="/work", mode=mode, **fields("folder")),
         view=view,
         disk=replace(DiskState(presence=Presence.PRESENT), **fields("disk")),
-        held=set(map(position_of, history)),
+        held=set(map(version_key, history)),
     )
     situation = replace(situation, **fields(""))
     if "then it fails" in facts and isinstance(step := next_step(situation), Step):
