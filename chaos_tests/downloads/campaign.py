@@ -50,7 +50,7 @@ class Run:
     def __init__(self, seed: int, receiver: Receiver) -> None:
         rng = self._rng = random.Random(seed)
         self._receiver = receiver
-        self._disk = UnreliableDisk(receiver.copy.folder, rng)
+        self._disk = UnreliableDisk(receiver.copy.parent, rng)
         self._policy = rng.choice((Policy.MERGE, Policy.REPLACE))
         self._paths = rng.choice((("",), _PATHS, _PATHS))
         self._versions_left = rng.randrange(VERSIONS_MAX)
@@ -183,7 +183,7 @@ class Run:
                 raise Violation(f"{path!r} has wrong bytes")
         # The conflict copy of a share that is a single file is next to the working copy.
         conflict_copies = [
-            path.read_bytes() for path in paths_below(self._receiver.copy.folder, "*.conflict-*")
+            path.read_bytes() for path in paths_below(self._receiver.copy.parent, "*.conflict-*")
         ]
         for path, data in self._user_files.items():
             if found.get(path) != data and data not in (*conflict_copies, *self._receiver.trashed()):

@@ -71,7 +71,7 @@ class Origin(NamedTuple):
     def of(cls, copy: WorkingCopy) -> Origin:
         version = copy.base.version if copy.base else 0
         return cls(
-            copy.group, copy.share_id, copy.name, copy.folder, version, copy.metadata_place == "inside"
+            copy.group, copy.share_id, copy.name, copy.parent, version, copy.metadata_place == "inside"
         )
 
     def entry(self, path: str, signature: Signature, *, keeps_depth: bool = False) -> TrashRow:
@@ -228,14 +228,14 @@ class Trash:
 
         Raises `UnfinishedError` for a database that is in use.
         """
-        sqlite_files.require_closed(str(copy.folder / path))
+        sqlite_files.require_closed(str(copy.parent / path))
         at = tree.at(path)
-        row = Origin.of(copy).entry(path, Signature.at(at), keeps_depth=may_hold_links(copy.folder / path))
+        row = Origin.of(copy).entry(path, Signature.at(at), keeps_depth=may_hold_links(copy.parent / path))
         if known is not None and known.status is FileStatus.UNCHANGED and known.signature == row.signature:
             reason = TrashReason.SHARED if known.is_published else TrashReason.REPLACED
             row = replace(row, reason=reason, content=known.content, scope=known.scope)
         make_trash(trash_root(row))
-        with self.changing(copy.folder), Tree(tree.root) as other:
+        with self.changing(copy.parent), Tree(tree.root) as other:
             self._index.put_trash([row])
             target = other.at(stored_path(row), folder_mode=0o700)
             rename_new(at, target)

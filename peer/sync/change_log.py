@@ -55,7 +55,7 @@ def log_paths(
 
 def subject_of(copy: WorkingCopy, version: str = "") -> str:
     """Return the start of a line, such as "crew/docs@7 in /home/ana". The line's paths are relative to that directory."""
-    return f"{copy.label}{version} in {copy.folder}"
+    return f"{copy.label}{version} in {copy.parent}"
 
 
 def log_update(
@@ -94,7 +94,7 @@ def log_update(
         elif step.old is None:
             added.append(step.path)
     for path in plan.deleted_rows:
-        if os.path.lexists(copy.folder / path):
+        if os.path.lexists(copy.parent / path):
             events["kept {} that this version does not have, because of local edits"].append(path)
     for path, issue in outcome.issues.items():
         if path not in copy.issues:

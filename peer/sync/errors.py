@@ -72,7 +72,7 @@ def not_all_written(copy: WorkingCopy, count: int) -> TrimaranError:
         code="not-all-written",
         hint="Clear these paths and download it again, or choose a folder on another disk with -o.",
         details=tuple(
-            f"{copy.folder / path}: {issue.message}" for path, issue in sorted(copy.issues.items())[:50]
+            f"{copy.parent / path}: {issue.message}" for path, issue in sorted(copy.issues.items())[:50]
         ),
     )
 
@@ -86,7 +86,7 @@ def translate_disk_error(copy: WorkingCopy, error: OSError, *, has_begun: bool) 
         return no_space(copy.storage_root, copy.label)
     if error.errno == errno.EFBIG:
         return DeniedError(
-            f"A file of {copy.label} is too large for the file system of {copy.folder}.",
+            f"A file of {copy.label} is too large for the file system of {copy.parent}.",
             code="file-too-large",
             hint="Choose a folder on another disk with -o. FAT limits files to less than 4 GiB.",
         )

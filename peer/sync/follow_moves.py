@@ -65,7 +65,7 @@ def changed_files(live: LiveCopy, folder: FolderConfig) -> dict[str, Signature]:
     found, ignores, files = live.local.observation, ignores_of(live.copy, folder), {}
     for path in (*found.changes, *found.added):
         with suppress(OSError):
-            status = (live.copy.folder / path).lstat()
+            status = (live.copy.parent / path).lstat()
             if stat.S_ISREG(status.st_mode) and not ignores.covers(path):
                 files[path] = Signature.from_stat(status)
     return files
@@ -106,14 +106,14 @@ def follow_remote_moves(
     )
     outdated = {path: rows[path].signature for path in awaited if moves.get(path)}
     followed, renames, vacated, moved_rows = [], [], [], {}
-    with Tree(copy.folder) as sources, Tree(copy.folder) as targets:
+    with Tree(copy.parent) as sources, Tree(copy.parent) as targets:
         for path, signature in (outdated | dict(changed)).items():
             destination = destination_of(path, moves, conflict_label)
             if destination == path or is_protected(path) or is_protected(destination):
                 continue
             with suppress(OSError):  # The file then stays, and is published at its old path.
                 source = sources.at(path)
-                is_open = sqlite_files.is_in_use(str(copy.folder / path), counts_idle=True)
+                is_open = sqlite_files.is_in_use(str(copy.parent / path), counts_idle=True)
                 if is_open or Signature.at(source).inode != signature.inode:
                     continue
                 target = targets.at(destination, folder_mode=0o777 & ~PROCESS_UMASK)

@@ -118,7 +118,7 @@ class PrivatePaths:
     def is_private_file(self, path: str) -> bool:
         """Whether a path is private by its name, or by the content that it has now."""
         with suppress(OSError):
-            if self._is_secret_file(path, (self._copy.folder / path).lstat()):
+            if self._is_secret_file(path, (self._copy.parent / path).lstat()):
                 return True
         return self._matching_rules(path, is_folder=False) is not None
 
@@ -149,7 +149,7 @@ class PrivatePaths:
         """Return a private file that may become publishable if `source` moves to `target`, or None. Raises OSError."""
         ignores = ignores_of(self._copy, self._folder)
         later_ignores = ignores.after_move(source, target)
-        is_directory = stat.S_ISDIR((self._copy.folder / source).lstat().st_mode)
+        is_directory = stat.S_ISDIR((self._copy.parent / source).lstat().st_mode)
         for path, is_folder in self._walk(source) if is_directory else [(source, False)]:
             if is_folder or not (self.is_private_file(path) or ignores.covers(path)):
                 continue
@@ -169,7 +169,7 @@ class PrivatePaths:
         except TrimaranError:  # The patterns lead through too many directories.
             return True
         named = posixpath.normpath(f"{link}/../{target}")
-        resolved = os.path.relpath(os.path.realpath(self._copy.folder / named), self._copy.folder)
+        resolved = os.path.relpath(os.path.realpath(self._copy.parent / named), self._copy.parent)
         for patterns, path in ((stricter, link), (lenient, named), (lenient, resolved)):
             entry = fold_case(f"{path}/{_UNRELATED_NAME}")
             if patterns.match(path_in_share(entry)):
@@ -198,7 +198,7 @@ class PrivatePaths:
         if not step.is_conflict:
             is_folder = step.old is not None and step.old.is_folder
             return on_disk != step.path and self._exact.is_private(on_disk, is_folder=is_folder)
-        status = (self._copy.folder / on_disk).lstat()
+        status = (self._copy.parent / on_disk).lstat()
         is_folder = stat.S_ISDIR(status.st_mode)
         if self._matching_rules(on_disk, is_folder=is_folder) is not None:
             return True
@@ -225,7 +225,7 @@ class PrivatePaths:
 
     def _is_secret_file(self, path: str, status: os.stat_result) -> bool:
         """Whether a file contains a private key, or marks its directory as one with Trimaran's keys."""
-        location, relative = self._copy.folder / path, path_in_share(path)
+        location, relative = self._copy.parent / path, path_in_share(path)
         if not stat.S_ISREG(status.st_mode) or (self._folder.name and not relative):
             return False
         return location.name in secret_folder_markers(location.parent) or bool(
@@ -234,7 +234,7 @@ class PrivatePaths:
 
     def _has_alias(self, path: str) -> bool:
         """Whether an existing path also exists under another spelling. Unlike a probe, this writes nothing."""
-        directory = self._copy.folder
+        directory = self._copy.parent
         if self._folder.name:
             # The root of a single share may be a mount point, whose name is on another file system.
             directory, path = Path(self._copy.path), path_in_share(path)
@@ -247,7 +247,7 @@ class PrivatePaths:
         """
         on_disk, *names = path.split("/")
         for name in names:
-            parent = self._copy.folder / on_disk
+            parent = self._copy.parent / on_disk
             if name in list_names(parent):
                 on_disk += f"/{name}"
                 continue
@@ -263,7 +263,7 @@ class PrivatePaths:
         pending = [root]
         while pending:
             folder = pending.pop()
-            with os.scandir(self._copy.folder / folder) as entries:
+            with os.scandir(self._copy.parent / folder) as entries:
                 for entry in entries:
                     path, is_folder = f"{folder}/{entry.name}", entry.is_dir(follow_symlinks=False)
                     if is_folder:
@@ -357,7 +357,7 @@ def database_identities(copy: WorkingCopy, paths: Iterable[str]) -> list[tuple[i
     for path in paths:
         if path.endswith(ENCRYPTED_SUFFIX):
             with suppress(OSError):
-                status = (copy.folder / path).lstat()
+                status = (copy.parent / path).lstat()
                 identities.append((status.st_ino, status.st_mtime_ns))
     return identities
 

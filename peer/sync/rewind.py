@@ -128,7 +128,7 @@ class Rewinder:
         # A two-way folder would publish these files anyway. Any other must not serve what it has not downloaded.
         scope = ContentScope.GROUP if situation.folder.publishes else ContentScope.LOCAL
         # The history store protects one published state of each file, and that must remain the user's own.
-        trash = await asyncio.to_thread(self._store.index.trash, str(live.copy.folder))
+        trash = await asyncio.to_thread(self._store.index.trash, str(live.copy.parent))
         protected = {row.path for row in trash if row.reason is TrashReason.SHARED}
         hashed: dict[str, Row] = {}
         rows: RowChanges = {}

@@ -80,7 +80,7 @@ class Receiver:
         self._policy = policy
         recover(copy, self.store)
         rows = self.store.index.rows(copy)
-        with Tree(copy.folder) as tree:
+        with Tree(copy.parent) as tree:
             look = DiskInspector(tree, copy, rows, self.store, _ignore, reads_all=policy is not Policy.MERGE)
             wanted = target_entries(manifest, copy.top, selector)
             plan = make_plan(wanted, rows, look, policy, selector, conflict_label=LABEL)

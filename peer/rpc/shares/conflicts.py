@@ -58,10 +58,10 @@ class ConflictSide(Struct):
 async def conflict_sides(host: Host, group: str, path: str) -> list[ConflictSide | None]:
     """Describe the original and the conflict copy at an absolute path. A side that is no file is None."""
     copy, store = (await find_conflict(host, group, path)).copy, (await host.engine()).store
-    conflict_copy = str(Path(path).relative_to(copy.folder))
+    conflict_copy = str(Path(path).relative_to(copy.parent))
 
     def describe(side: str) -> ConflictSide | None:
-        file = copy.folder / side
+        file = copy.parent / side
         if not file.is_file() or file.is_symlink():
             return None
         signature, shared = Signature.from_stat(file.lstat()), ""
@@ -83,12 +83,12 @@ async def resolve_conflict(host: Host, live: LiveCopy, path: str, keep: Keep) ->
     Raises `OSError`, and `DeniedError` if the conflict copy must not get its new path.
     """
     copy, folder, store = live.copy, live.synced_folder, (await host.engine()).store
-    conflict_copy = str(Path(path).relative_to(copy.folder))
+    conflict_copy = str(Path(path).relative_to(copy.parent))
     original = conflict_original_path(conflict_copy)
     assert original is not None
 
     def resolve(trash: Trash) -> None:
-        with keeping_private(live, original, conflict_copy), Tree(copy.folder) as tree:
+        with keeping_private(live, original, conflict_copy), Tree(copy.parent) as tree:
             if keep == "original":
                 trash.put(copy, tree, conflict_copy)
                 return
@@ -96,11 +96,11 @@ async def resolve_conflict(host: Host, live: LiveCopy, path: str, keep: Keep) ->
             target = original
             if keep == "both":
                 candidates = permanent_copy_paths(conflict_copy)
-                target = next(free for free in candidates if not os.path.lexists(copy.folder / free))
+                target = next(free for free in candidates if not os.path.lexists(copy.parent / free))
             # The group could put anything at the paths that the folder accepts, without a conflict.
             allowed = folder.allow_unsafe if folder else ()
-            check_new_path(store, live, target, copy.folder / conflict_copy, allowed=allowed)
-            if keep == "copy" and os.path.lexists(copy.folder / original):
+            check_new_path(store, live, target, copy.parent / conflict_copy, allowed=allowed)
+            if keep == "copy" and os.path.lexists(copy.parent / original):
                 trash.put(copy, tree, original)
             # A password database that the group has must not become private under its new name.
             shared = (path for path, row in store.index.rows_at(copy, [conflict_copy]) if is_shared(row))

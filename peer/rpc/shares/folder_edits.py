@@ -59,13 +59,13 @@ async def save_into(
     copy = live.copy
     await asyncio.to_thread(make_trash, copy.storage_root)
     spooled = await spool_upload(
-        copy.folder / copy.metadata, copy.group.name, Path(path).name, size_bytes, content, 0o666
+        copy.parent / copy.metadata, copy.group.name, Path(path).name, size_bytes, content, 0o666
     )
 
     def place(trash: Trash) -> None:
         check_new_path(store, live, target)
-        with keeping_private(live, target), Tree(copy.folder) as tree, Tree(spooled.parent) as source:
-            if (copy.folder / target).is_file():
+        with keeping_private(live, target), Tree(copy.parent) as tree, Tree(spooled.parent) as source:
+            if (copy.parent / target).is_file():
                 trash.put(copy, tree, target)
             rename_new(source.at(spooled.name), tree.at(target, folder_mode=0o777 & ~PROCESS_UMASK))
 
@@ -73,7 +73,7 @@ async def save_into(
         await change_files(host, live, place, f"uploaded {target!r} in the web UI")
     finally:
         await asyncio.to_thread(spooled.unlink, missing_ok=True)
-    return copy.folder / target
+    return copy.parent / target
 
 
 async def create_directory(host: Host, live: LiveCopy, path: str, *, exist_ok: bool) -> None:
@@ -100,7 +100,7 @@ async def delete_file(host: Host, live: LiveCopy, path: str) -> None:
         row = index.rows_around(copy, [source]).get(source)
         if row is None or not row.is_file:
             raise _not_synced_error(path)
-        with keeping_private(live, source), Tree(copy.folder) as tree:
+        with keeping_private(live, source), Tree(copy.parent) as tree:
             trash.put(copy, tree, source, row)
 
     await change_files(host, live, delete, f"deleted {source!r} in the web UI")
@@ -122,7 +122,7 @@ async def move_path(host: Host, live: LiveCopy, path: str, new_path: str) -> Non
         if not any(covering_path(known, [source]) for known in store.index.rows_around(copy, [source])):
             raise _not_synced_error(path)
         private_paths = private_paths_of(store, copy, folder)
-        if private_paths.leaves_out(target, is_folder=(copy.folder / source).is_dir()):
+        if private_paths.leaves_out(target, is_folder=(copy.parent / source).is_dir()):
             raise DeniedError(
                 f"{new_path} is not synced, so this would delete {path} for everyone. Nothing was changed.",
                 code="private-path",
@@ -134,7 +134,7 @@ async def move_path(host: Host, live: LiveCopy, path: str, new_path: str) -> Non
                 code="private-path",
                 hint="Move that file out of the folder first.",
             )
-        root = copy.folder / source
+        root = copy.parent / source
         moved = [root, *root.rglob("*")]
         # A relative link that changes its place could lead out of the share.
         if parent_of(path) != parent_of(new_path) and any(inner.is_symlink() for inner in moved):
@@ -147,7 +147,7 @@ async def move_path(host: Host, live: LiveCopy, path: str, new_path: str) -> Non
         for inner in filter(Path.is_file, moved):
             sqlite_files.require_closed(str(inner))
         try:
-            with keeping_private(live, source, target), Tree(copy.folder) as old, Tree(copy.folder) as new:
+            with keeping_private(live, source, target), Tree(copy.parent) as old, Tree(copy.parent) as new:
                 rename_new(old.at(source), new.at(target))
         except FileExistsError:
             raise _exists_error(new_path) from None

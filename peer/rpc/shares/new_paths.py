@@ -29,7 +29,7 @@ def check_new_path(
     paths and links. Hold the working copy's lock, so that concurrent requests cannot each add a part of a repository.
     """
     copy, patterns = live.copy, Patterns(allowed)
-    reject_homes(store.home.folder, copy.folder / target)
+    reject_homes(store.home.folder, copy.parent / target)
     paths = [path_in_share(path) for path in (dict(_moved_entries(source, target)) if source else [target])]
     unsafe = first_unsafe_new_path(Path(copy.path), paths, lambda path: patterns.match(path, is_folder=True))
     if unsafe:
@@ -44,7 +44,7 @@ def check_neighbours(
 ) -> None:
     """Make those checks of `check_new_path` that protect a database or a private file from the new entry. Blocks."""
     copy, folder, patterns = live.copy, live.synced_folder, Patterns(allowed)
-    if sqlite_files.is_side_file(str(copy.folder / target)):
+    if sqlite_files.is_side_file(str(copy.parent / target)):
         raise DeniedError(
             f"SQLite would take {target!r} for a part of a database. Nothing was changed.", code="side-file"
         )

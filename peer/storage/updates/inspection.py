@@ -121,7 +121,7 @@ def _ignores_case(directory: Path) -> bool:
 
 def unchanged_entries(copy: WorkingCopy, store: Store, top: str) -> Iterator[bool]:
     """Yield for each file and link of a working copy whether it is below `top`, with the signature of its row."""
-    with Tree(copy.folder) as tree:
+    with Tree(copy.parent) as tree:
         for path, row in store.index.iter_rows(copy):
             if not row.is_folder:
                 signature = None

@@ -69,10 +69,10 @@ def _recover_journal(copy: WorkingCopy, store: Store, pending: Mapping[str, Row]
     staging = copy.staging.path if copy.staging else ""
     recovered: RowChanges = {}
     trashed = [
-        old for old in store.index.trash(str(copy.folder)) if old.path in pending and not old.is_chunked
+        old for old in store.index.trash(str(copy.parent)) if old.path in pending and not old.is_chunked
     ]
     in_transit = _files_in_transit(copy, trashed, pending)
-    with Tree(copy.folder) as tree:
+    with Tree(copy.parent) as tree:
         for path, row in pending.items():
             if row.status is FileStatus.CHANGED:
                 # Complete a change of mode, unless the file was edited since.
@@ -121,7 +121,7 @@ def _files_in_transit(
     old_files = {old.signature for old in trashed} - new_files
     found = {Signature.from_stat(status) for status in statuses if status is not None} - old_files
     for old in trashed:
-        if old.signature in new_files and (status := regular_file_status(copy.folder / old.path)):
+        if old.signature in new_files and (status := regular_file_status(copy.parent / old.path)):
             # Before the departure, a different file at the old path is an edit of the one that was about to move.
             has_departed = (staging / departure_marker(old)).exists()
             if not has_departed or Signature.from_stat(status) == old.signature:

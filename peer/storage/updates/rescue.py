@@ -55,14 +55,14 @@ def discard_assembled_tree(copy: WorkingCopy, store: Store, now: float) -> None:
     if not copy.staging or not os.path.lexists(copy.staging_path / NEW_TREE):
         return
     assembled = f"{copy.staging.path}/{NEW_TREE}"
-    with Tree(copy.folder) as tree, Tree(tree.root) as trash:
+    with Tree(copy.parent) as tree, Tree(tree.root) as trash:
         for path, status in walk(tree, assembled):
             if status.st_nlink == 1 and stat.S_ISREG(status.st_mode):
                 row = Origin.of(copy).entry(path.removeprefix(f"{assembled}/"), Signature.from_stat(status))
                 make_trash(copy.storage_root)
                 store.index.put_trash([replace(row, trashed_at=now)])
                 rename_new(tree.at(path), trash.at(stored_path(row)))
-    remove_tree(copy.folder / assembled)
+    remove_tree(copy.parent / assembled)
 
 
 def make_conflict_copy(

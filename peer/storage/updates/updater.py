@@ -132,7 +132,7 @@ class Updater:
     protects_idle_databases: bool = False
 
     def __post_init__(self) -> None:
-        self._parent = str(self._copy.folder)
+        self._parent = str(self._copy.parent)
         self._umask = PROCESS_UMASK if self.umask is None else self.umask
         self._outcome = Outcome()
         self._staged: dict[str, Row] = {}  # The new rows of the staged entries, by target path.
@@ -187,7 +187,7 @@ class Updater:
             make_conflict_copy, label=plan.conflict_label or conflict_label("", self._now), taken=taken
         )
         with ExitStack() as stack:
-            tree = stack.enter_context(Tree(self._copy.folder))
+            tree = stack.enter_context(Tree(self._copy.parent))
             trash = (
                 stack.enter_context(Tree(tree.root)).at(f"{self._copy.metadata}/trash/.").folder
                 if self._trashed
@@ -356,7 +356,7 @@ class Updater:
     def _trash_row(self, step: PathStep, old: DiskEntry) -> TrashRow:
         # The new entry passes through the same trash location (see `_swap`), so a new link needs its depth too.
         becomes_link = step.new is not None and step.new.link_target is not None
-        keeps_depth = becomes_link or may_hold_links(self._copy.folder / step.path)
+        keeps_depth = becomes_link or may_hold_links(self._copy.parent / step.path)
         entry = Origin.of(self._copy).entry(step.path, old.signature, keeps_depth=keeps_depth)
         if step.reason is not TrashReason.CHANGED:
             row = self._rows[step.path]
@@ -419,7 +419,7 @@ class Updater:
             # On a case-insensitive disk, a folder that remains would keep its old spelling. Other local files must not
             # move with it, because an exclusion might no longer match them.
             old_path = self._outcome.remaining_folders.get(fold_case(step.path))
-            if old_path is not None and _has_only_ignored_files(self._copy.folder / old_path):
+            if old_path is not None and _has_only_ignored_files(self._copy.parent / old_path):
                 with suppress(OSError):
                     rename_over(DirEntryRef(at.folder, base_name(old_path)), at)
             try:

@@ -47,7 +47,7 @@ class Deselection:
             live.recover()
             rows = store.index.rows(live.copy)
             live.apply(transitions.recheck)
-            with Tree(live.copy.folder) as tree, self._trash.changing(live.copy.folder):
+            with Tree(live.copy.parent) as tree, self._trash.changing(live.copy.parent):
                 look = DiskInspector(tree, live.copy, rows, store, lambda _: None, reads_all=False)
                 plan = make_plan({}, rows, look, Policy.MERGE, selector)
                 rows = {path: replace(row, scope=ContentScope.LOCAL) for path, row in rows.items()}

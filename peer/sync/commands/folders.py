@@ -239,7 +239,7 @@ class Folders:
         """Return the working copies, of any group, at the path of a single share or directly in a group folder."""
         if folder.name:
             return self._copies.at(folder.path)
-        return [live for live in self._copies.within(folder.path) if str(live.copy.folder) == folder.path]
+        return [live for live in self._copies.within(folder.path) if str(live.copy.parent) == folder.path]
 
     def _own_copy_paths(self, folder: FolderConfig) -> set[str]:
         """Return the paths of the existing working copies that a new folder may take over."""
@@ -480,7 +480,7 @@ class Folders:
     def _has_any_path(self, copy: WorkingCopy) -> bool:
         """Whether a working copy exists, and still has one of its files unless it never had any. Blocks."""
         paths = [path for path, row in self._store.index.iter_rows(copy) if row.content != FOLDER]
-        return any(os.path.lexists(copy.folder / path) for path in paths or [copy.top])
+        return any(os.path.lexists(copy.parent / path) for path in paths or [copy.top])
 
 
 def _replaces(new: FolderConfig, old: FolderConfig) -> bool:

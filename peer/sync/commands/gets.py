@@ -240,7 +240,7 @@ class Gets:
         copies.reject_replica(target)
 
         siblings = [
-            live for live in copies.for_share(group, version.file_id) if live.copy.folder == target.parent
+            live for live in copies.for_share(group, version.file_id) if live.copy.parent == target.parent
         ]
         is_renamed = target.name == version.name and all(live.copy.top != target.name for live in siblings)
         # A rename would give the files an unsafe name without the confirmation that a download asks for.
@@ -416,7 +416,7 @@ def _result_of(
         trash_path=str(location(changes[0])) if changes else None,
         is_own_copy=result.is_own_copy,
         trashed=len(result.trashed),
-        trashed_changes=[str(copy.folder / row.path) for row in changes],
+        trashed_changes=[str(copy.parent / row.path) for row in changes],
         unsafe_paths=result.unsafe_paths,
         outdated_files=result.outdated_files,
     )

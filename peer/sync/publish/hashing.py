@@ -71,7 +71,7 @@ class Hashing:
         raise_for_issues(found)
         if hasher.changed:
             raise ConflictError(
-                f"{copy.folder / hasher.changed[0]} changed while it was being read; nothing was shared.",
+                f"{copy.parent / hasher.changed[0]} changed while it was being read; nothing was shared.",
                 code="source-changed",
                 hint="Share it again while nothing writes to it, or skip it with --exclude.",
             )

@@ -126,7 +126,7 @@ class VersionSender:
             _log_version(copy, version, updates)
             # The trackers count this device as a copy, so its files must survive a power failure.
             sync_new_files(
-                copy.folder, (path for path, row in updates.items() if row and _may_be_unsynced(row))
+                copy.parent, (path for path, row in updates.items() if row and _may_be_unsynced(row))
             )
             with live.committing(
                 updates, transitions.finish_publish, version, is_whole=is_whole

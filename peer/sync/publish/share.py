@@ -226,7 +226,7 @@ class SharePublisher:
         for path in [path for path in tree if path != copy.top and conflict_original_path(path) in tree]:
             if await asyncio.to_thread(self._store.index.content_at, copy, path) is None:
                 raise ConflictError(
-                    f"{copy.folder / path} is a conflict copy. Nothing was shared.",
+                    f"{copy.parent / path} is a conflict copy. Nothing was shared.",
                     code="conflict",
                     hint="Merge what you need from it, delete it, and share again.",
                 )

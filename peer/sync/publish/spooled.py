@@ -39,7 +39,7 @@ class SpooledFiles:
         copies, copy, warnings = self._copies, live.copy, []
         try:
             for other in copies.for_share(copy.group, copy.share_id):
-                is_next_to_it = other is not live and other.copy.folder == copy.folder
+                is_next_to_it = other is not live and other.copy.parent == copy.parent
                 if is_next_to_it and is_saved_as(other.copy.top, copy.name):
                     async with copies.suspended(other):
                         warnings += await self._retire(live, other)
@@ -50,7 +50,7 @@ class SpooledFiles:
             await copies.save(live)
         except (OSError, TrimaranError) as error:
             why = error.message if isinstance(error, TrimaranError) else f"{error.strerror}."
-            warnings.append(f"It is shared, but {copy.folder} could not be cleaned up: {why}")
+            warnings.append(f"It is shared, but {copy.parent} could not be cleaned up: {why}")
         return live.copy.path, warnings
 
     async def _retire(self, live: LiveCopy, earlier: LiveCopy) -> list[str]:
@@ -80,7 +80,7 @@ class SpooledFiles:
     def _first_free_path(self, live: LiveCopy) -> Path:
         """Return the first of the share's name and its numbered variants that the file can take. Blocks."""
         for number in count(1):
-            path = live.copy.folder / numbered_name(live.copy.name, number)
+            path = live.copy.parent / numbered_name(live.copy.name, number)
             is_claimed = any(
                 not other.copy.is_removed for other in self._copies.others_within(live, str(path))
             )

@@ -52,7 +52,7 @@ class Checker:
         # The name is unique, because a check that has outlived its daemon may still write to the path that it was
         # given.
         scratch = download.staging_path / f"check-{secrets.token_hex(4)}"
-        require_space = partial(self._space.require, copy.group, copy.folder, is_automatic=True)
+        require_space = partial(self._space.require, copy.group, copy.parent, is_automatic=True)
 
         def copy_version(on_read: OnRead) -> None:
             scratch.mkdir()
@@ -66,7 +66,7 @@ class Checker:
                     source = download.staging_path / item.content.hex()
                     is_staged = source.exists()
                     if not is_staged:
-                        source = copy.folder / path
+                        source = copy.parent / path
                     # The hook may have deleted an unchanged file, which then stays deleted.
                     if is_staged or source.exists():
                         _copy_file(source, target, require_space, on_read)

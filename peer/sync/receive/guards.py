@@ -137,7 +137,7 @@ def _unsafe_paths(job: UpdateJob, wanted: Tree, rows: Mapping[str, Row]) -> dict
             unsafe.setdefault(path, PathIssue("unsafe-path", message))  # `.git` comes before `.git/HEAD`.
     if unsafe:
         # A deletion that the user has already made by hand changes nothing on disk.
-        changed = {path for path in changed if path in wanted or os.path.lexists(copy.folder / path)}
+        changed = {path for path in changed if path in wanted or os.path.lexists(copy.parent / path)}
         unsafe = {path: unsafe[path] for path in with_ancestors(changed) if path in unsafe}
     if issue := unsafe.get(copy.top):
         raise DeniedError(f"{copy.name!r}: {issue.message}", code=issue.code)
@@ -180,7 +180,7 @@ def _unscanned(job: UpdateJob, rows: Mapping[str, Row]) -> dict[str, PathIssue]:
     """
 
     def has_received_marker(path: str) -> bool:
-        folder = job.copy.folder / path
+        folder = job.copy.parent / path
         markers = () if os.path.islink(folder) else secret_folder_markers(folder)  # noqa: PTH114 - raises no PermissionError
         return any(f"{path}/{name}" in rows for name in markers)
 
@@ -194,7 +194,7 @@ def _unscanned(job: UpdateJob, rows: Mapping[str, Row]) -> dict[str, PathIssue]:
 
 def _database_issues(job: UpdateJob, plan: Plan) -> dict[str, PathIssue]:
     """Return the paths at which a plan would move a database that is in use, or change a side file."""
-    parent, issues = str(job.copy.folder), {}
+    parent, issues = str(job.copy.parent), {}
     for step in chain(plan.drops, plan.puts):
         if displaces_open_database(parent, step, counts_idle=job.is_two_way):
             issues[step.path] = sqlite_files.IN_USE
@@ -211,7 +211,7 @@ def _read_only_paths(job: UpdateJob, plan: Plan) -> dict[str, PathIssue]:
 
     @cache
     def is_read_only(directory: str) -> bool:
-        path = job.copy.folder / directory
+        path = job.copy.parent / directory
         return not os.access(path, os.W_OK) and os.path.isdir(path)  # noqa: PTH112 - raises no PermissionError
 
     puts = plan.puts if job.policy is Policy.MERGE else ()

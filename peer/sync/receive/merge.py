@@ -101,7 +101,7 @@ class Merger:
         folders = [path_in_share(path) for path, item in wanted.items() if item.is_folder]
         reject_homes(self._store.home.folder, Path(copy.path), folders)
         if job.request is not None:
-            copy.folder.mkdir(parents=True, exist_ok=True)
+            copy.parent.mkdir(parents=True, exist_ok=True)
         job.live.recover()
         rows = self._store.index.rows_around(copy, subtrees)
         if rows and job.policy is Policy.MERGE and not copy.exists():
@@ -141,7 +141,7 @@ class Merger:
         Some guards need a plan to examine, so a second plan is made if they reject anything.
         """
         copy, store = job.copy, self._store
-        with entries.Tree(copy.folder) as tree:
+        with entries.Tree(copy.parent) as tree:
             reads_all = job.request is not None and not job.outdated_plans
             look = DiskInspector(tree, copy, rows, store, on_read, reads_all=reads_all)
             blocked = guards.skipped_paths(job, wanted, rows)
@@ -195,7 +195,7 @@ class Merger:
         changed = {f"{copy.top}/{path}" for path in manifest.changed_paths(previous)} | copy.outstanding
         for path in with_ancestors(changed):
             # A new path that exists on disk may be another spelling of an entry anywhere in the version.
-            if store.index.content_at(copy, path) is None and os.path.lexists(copy.folder / path):
+            if store.index.content_at(copy, path) is None and os.path.lexists(copy.parent / path):
                 return None
         # Unchanged entries can make the directory around a change a Git repository.
         paths = changed | {f"{copy.top}/{path}" for path in manifest.git_markers()}
@@ -227,7 +227,7 @@ class Merger:
 
         def is_protected(path: str) -> bool:
             if not included.selects(path) or any(
-                may_overlap(str(copy.folder / path), other) for other in nested
+                may_overlap(str(copy.parent / path), other) for other in nested
             ):
                 return True
             is_unsafe = first_unsafe_new_path(Path(copy.path), [path_in_share(path)]) or is_rule_file(path)
@@ -282,7 +282,7 @@ class Merger:
         @cache  # The trash may be large, so it is read only if something has changed.
         def count_trashed() -> Counter[str]:
             return Counter(
-                row.path for row in self._trash.rows(copy.folder) if row.reason is TrashReason.CHANGED
+                row.path for row in self._trash.rows(copy.parent) if row.reason is TrashReason.CHANGED
             )
 
         return LocalChanges(added, lambda path: count_trashed()[path], spared)

@@ -72,18 +72,18 @@ class Placer:
             if step.old and step.new and step.reason is TrashReason.REPLACED and not copy.is_source
         )
         added_bytes = plan.new_bytes - evictable_bytes
-        async with self._quota_lock(copy.folder):
+        async with self._quota_lock(copy.parent):
             job.live.claimed_bytes = 0
             claims = {
                 other.copy.staging_path: other.claimed_bytes
-                for other in self._copies.within(str(copy.folder))
+                for other in self._copies.within(str(copy.parent))
                 if other is not job.live and (other.claimed_bytes or other.copy.staging)
-                if (other.copy.group, other.copy.folder) == (copy.group, copy.folder)
+                if (other.copy.group, other.copy.parent) == (copy.group, copy.parent)
             }
             needed_bytes = added_bytes + await asyncio.to_thread(unfinished_bytes, claims)
             try:
                 await asyncio.to_thread(
-                    self._space.require_quota, copy.group, copy.folder, folder.quota_bytes, needed_bytes
+                    self._space.require_quota, copy.group, copy.parent, folder.quota_bytes, needed_bytes
                 )
             except TrimaranError:
                 if plan.new_bytes:
@@ -141,7 +141,7 @@ class Placer:
 
         async with live.lock:
             live.apply(transitions.recheck)  # This is saved with the journal.
-            with self._trash.changing(copy.folder):
+            with self._trash.changing(copy.parent):
                 outcome = await self._file_threads.run(apply_plan, author=download.author)
         job.result.trashed += outcome.trashed
         job.result.is_own_copy |= not all(item.content in work.trusted for item in unchanged_files(batch))

@@ -105,7 +105,7 @@ class Comparison:
             else:
                 self._find_deviations(folder, rows, found)
             for path in (*rows, *found.changes, *found.added, *found.issues, *found.ignored):
-                if _is_outermost_conflict_copy(path) and os.path.lexists(copy.folder / path):
+                if _is_outermost_conflict_copy(path) and os.path.lexists(copy.parent / path):
                     found.conflicts[path] = None
         for path in found.changes.keys() & copy.held.keys():
             if _is_same_change(copy.held[path], found.changes[path]):
@@ -290,7 +290,7 @@ class Comparison:
     def _find_deviations(self, folder: FolderConfig, rows: Mapping[str, Row], found: Observation) -> None:
         """Find what differs from the rows in a folder that only receives, except its hook's output."""
         copy, selector, is_mirror = self.copy, Selector(folder.selection), folder.mode == "mirror"
-        with Tree(copy.folder) as tree:
+        with Tree(copy.parent) as tree:
             for path, row in rows.items():
                 is_selected = path == copy.top or selector.selects(path, is_folder=row.is_folder)
                 is_changed = is_selected and not _matches_row(tree, path, row, copy.storage_root)

@@ -177,7 +177,7 @@ class LiveCopy:
     def is_nested_in(self, folder: FolderConfig) -> bool:
         """Whether this is an entry of a group folder that its own synced folder now updates."""
         own = self.own_folder
-        is_entry = not folder.name and str(self.copy.folder) == folder.path
+        is_entry = not folder.name and str(self.copy.parent) == folder.path
         return is_entry and own is not None and own.receives and own.group == folder.group
 
     @property
@@ -535,7 +535,7 @@ class WorkingCopies:
         copy, path = live.copy, live.copy.staging_path
 
         def delete() -> None:
-            if copy.folder.is_dir():
+            if copy.parent.is_dir():
                 live.recover()
             remove_tree(path)
 
@@ -571,7 +571,7 @@ class WorkingCopies:
         selector, tops = Selector(folder.selection), {copy.top, new_top or copy.top}
 
         def is_missing(path: str) -> bool:
-            return not any(os.path.lexists(copy.folder / top / path_in_share(path)) for top in tops)
+            return not any(os.path.lexists(copy.parent / top / path_in_share(path)) for top in tops)
 
         def forget() -> None:
             live.recover()  # Saving rows would discard the journal of an interrupted update.

@@ -80,7 +80,7 @@ def is_disk_unavailable(copy: WorkingCopy, folder: FolderConfig) -> bool:
     """Whether the disk of a synced working copy seems to be unmounted. An empty mount point must not be filled."""
     try:
         if not folder.name:
-            return not (copy.folder / METADATA_FOLDER).is_dir()
+            return not (copy.parent / METADATA_FOLDER).is_dir()
         if has_content(copy.path):  # The metadata directory counts, and `rm -r folder/*` spares it.
             return False
         if folder.mode == "mirror":
@@ -88,6 +88,6 @@ def is_disk_unavailable(copy: WorkingCopy, folder: FolderConfig) -> bool:
         if Path(copy.path).is_dir():
             # A send-only folder has no marker, so it relies on the mass deletion guard unless that is off.
             return folder.receives or folder.allow_mass_deletion
-        return not copy.folder.is_dir()
+        return not copy.parent.is_dir()
     except OSError:
         return True

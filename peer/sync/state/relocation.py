@@ -31,7 +31,7 @@ from trimaran.system.entries import remove_tree
 
 
 def marker_path(copy: WorkingCopy, folder: FolderConfig) -> Path:
-    return Path(copy.path if folder.name else copy.folder, METADATA_FOLDER, f"base-{copy.id}")
+    return Path(copy.path if folder.name else copy.parent, METADATA_FOLDER, f"base-{copy.id}")
 
 
 def check_marker(index: Index, live: LiveCopy) -> bool:

@@ -125,7 +125,7 @@ def share_as(copy: WorkingCopy, name: str) -> WorkingCopy:
 
 def rename(copy: WorkingCopy, name: str) -> WorkingCopy:
     """Take another name on disk. A group folder's patterns may select other files under that name."""
-    renamed = replace(retry_skipped_paths(copy), path=str(copy.folder / name), hook_output=frozenset())
+    renamed = replace(retry_skipped_paths(copy), path=str(copy.parent / name), hook_output=frozenset())
     return recheck(renamed) if copy.selection.has_name or not copy.is_complete else renamed
 
 
@@ -349,7 +349,7 @@ def finish_hook(copy: WorkingCopy, mark: str, output: frozenset[str]) -> Working
 
 
 def begin_download(copy: WorkingCopy, file_system: str) -> WorkingCopy:
-    return replace(copy, staging=StagingRecord(str(copy.staging_path.relative_to(copy.folder)), file_system))
+    return replace(copy, staging=StagingRecord(str(copy.staging_path.relative_to(copy.parent)), file_system))
 
 
 def note_progress(copy: WorkingCopy, done_bytes: int) -> WorkingCopy:

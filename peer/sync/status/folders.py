@@ -145,7 +145,7 @@ class FolderReports:
                 report.conflicts.extend(self._conflicts(live, folder))
                 disk = live.local.disk
                 changed = (*disk.changes, *disk.busy, *disk.added) if folder.mode != "mirror" else ()
-                report.unpublished.extend(str(live.copy.folder / path) for path in islice(changed, PATHS_MAX))
+                report.unpublished.extend(str(live.copy.parent / path) for path in islice(changed, PATHS_MAX))
                 # Until the driver starts, a thread may still be preparing the staging folder.
                 if live.download and live.download.driver and live.download.staging:
                     unfinished = live.download.staging.unfinished_paths()[:PATHS_MAX]
@@ -260,18 +260,18 @@ class FolderReports:
         for live in self._copies.in_folder(folder):
             for path, issue in (live.copy.issues | live.local.observation.ignored).items():
                 if folder.skips_on_purpose(issue):
-                    yield _skipped_path(live.copy.folder / path, issue)
+                    yield _skipped_path(live.copy.parent / path, issue)
 
     def _conflicts(self, live: LiveCopy, folder: FolderConfig) -> Iterator[Conflict]:
         """Yield the paths of a working copy that need the user's attention: conflict copies and skipped paths."""
         copy = live.copy
         for path in () if self._is_mirrored(live) else live.local.observation.conflicts:
             # A path without a slash is a conflict copy of a whole share, which `_top_level_conflicts` reports.
-            if "/" in path and os.path.lexists(copy.folder / path):
-                yield _conflict_copy(copy.folder / path, conflict_original_path(path) or path)
+            if "/" in path and os.path.lexists(copy.parent / path):
+                yield _conflict_copy(copy.parent / path, conflict_original_path(path) or path)
         for path, issue in (*copy.issues.items(), *live.local.disk.issues.items()):
             if issue.code not in QUESTIONS and not folder.skips_on_purpose(issue):
-                yield _skipped_path(copy.folder / path, issue)
+                yield _skipped_path(copy.parent / path, issue)
         # A mirror treats some working copies as receive-only, so their local changes are not reverted.
         is_spared = folder.mode == "mirror" and not self._is_mirrored(live)
         if is_spared and (live.local.disk.changes or live.local.disk.added):
@@ -296,7 +296,7 @@ def saved_folder_reports(database: StateDatabase, user: str, reason: str) -> lis
     reports = []
     for folder in database.folders(user):
         paths = (
-            copy.path if folder.name else str(copy.folder) for copy in copies if copy.group == folder.group
+            copy.path if folder.name else str(copy.parent) for copy in copies if copy.group == folder.group
         )
         present = sum(path == folder.path for path in paths)
         reports.append(replace(_empty_report(folder), present=present, reason=reason))

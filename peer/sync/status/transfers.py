@@ -196,14 +196,14 @@ def _resting_row(copy: WorkingCopy, modified: Mapping[str, index.Row], *, exists
 def describe_changes(copy: WorkingCopy, modified: Mapping[str, index.Row]) -> str:
     """Say which files of a working copy are changed or gone. `modified` must not be empty."""
     if len(modified) > 1:
-        return f"{len(modified)} files changed or are gone: {format_names(sorted(str(copy.folder / path) for path in modified))}"
+        return f"{len(modified)} files changed or are gone: {format_names(sorted(str(copy.parent / path) for path in modified))}"
     [(path, row)] = modified.items()
     if row.status is index.FileStatus.MISSING:
-        return f"{copy.folder / path} is gone"
+        return f"{copy.parent / path} is gone"
     with suppress(OSError):
-        if index.Signature.from_stat((copy.folder / path).stat()) == row.signature:
-            return f"{copy.folder / path} changed: its size and time are the same, but its content differs"
-    return f"{copy.folder / path} changed"
+        if index.Signature.from_stat((copy.parent / path).stat()) == row.signature:
+            return f"{copy.parent / path} changed: its size and time are the same, but its content differs"
+    return f"{copy.parent / path} changed"
 
 
 def _stopped_row(copy: WorkingCopy, head: t.FileView | None, status: Status) -> Transfer:

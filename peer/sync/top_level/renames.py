@@ -85,25 +85,25 @@ class Renames:
         """
         copy, copies = live.copy, self._copies
         if (folder := live.synced_folder) is not None:
-            copies.reject_two_way_folder(str(copy.folder / name))
+            copies.reject_two_way_folder(str(copy.parent / name))
             if await asyncio.to_thread(is_disk_unavailable, copy, folder):
                 raise errors.folder_missing(copy)
         # A rename would also move the files of the other working copies at or below this path.
         if copies.others_within(live):
             raise FileExistsError
-        if (other := await copies.vacate(copies.within(str(copy.folder / name)))) is not None:
+        if (other := await copies.vacate(copies.within(str(copy.parent / name)))) is not None:
             is_leaving = other.copy.is_removed or other.copy.top != other.name
             raise errors.name_in_use(copy) if is_leaving else FileExistsError
 
         def is_lost() -> bool:
             """Whether the files under both names, if any, have nothing to do with this working copy. Blocks."""
             # A working copy that the user has deleted stays deleted under the new name.
-            is_deleted = not copy.exists() and not os.path.lexists(copy.folder / name)
+            is_deleted = not copy.exists() and not os.path.lexists(copy.parent / name)
             if folder is not None and is_deleted:
                 return False
             live.recover()
             has_file = any(any(unchanged_entries(copy, self._store, top)) for top in (copy.top, name))
-            return not has_file and (self._store.index.has_rows(copy) or os.path.lexists(copy.folder / name))
+            return not has_file and (self._store.index.has_rows(copy) or os.path.lexists(copy.parent / name))
 
         await self._scanner.scan(live)  # This updates the signatures by which the files are recognized.
         if await asyncio.to_thread(is_lost):
@@ -118,7 +118,7 @@ class Renames:
         Only the record changes if its path no longer exists, or if it has no rows.
         """
         copy, old_top = live.copy, live.copy.top
-        folder, new_path = live.synced_folder, str(copy.folder / name)
+        folder, new_path = live.synced_folder, str(copy.parent / name)
 
         def rename() -> None:
             reject_homes(self._store.home.folder, Path(new_path))
@@ -129,7 +129,7 @@ class Renames:
             folder_settings.carry_over(self._store.database, copy, transitions.rename(copy, name), folder)
             must_move = copy.exists() and copy.top != name
             if must_move and self._store.index.has_rows(copy):
-                with Tree(copy.folder) as tree:
+                with Tree(copy.parent) as tree:
                     rename_new(tree.at(old_top), tree.at(name))
                     sync_open_folder(tree.root)
                 log.info("renamed %r to %r, because %s", copy.path, name, reason)
@@ -158,7 +158,7 @@ class Renames:
             if not copy.exists():
                 return None
             known = self._store.index.rows_around(copy, ()).get(copy.top)
-            with Tree(copy.folder) as tree:
+            with Tree(copy.parent) as tree:
                 entry = self._trash.put(copy, tree, copy.top, known)
             log.info("moved %r to the trash, because %s", copy.path, reason)
             return entry

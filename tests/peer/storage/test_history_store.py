@@ -47,7 +47,7 @@ def serves(ben: Receiver, data: bytes, group: GroupKey = CREW) -> bool:
 
 def stored_bytes(ben: Receiver) -> int:
     """Return the size of the files in the history store and in the trash."""
-    folders = ben.store.history_chunks.folder, ben.copy.folder / TRASH
+    folders = ben.store.history_chunks.folder, ben.copy.parent / TRASH
     return sum(path.stat().st_size for folder in folders for path in folder.glob("*"))
 
 
@@ -208,7 +208,7 @@ def test_a_file_that_is_open_for_writing_is_neither_absorbed_nor_evicted(ben: Re
 def test_an_edit_that_keeps_size_and_time_is_not_absorbed(ben: Receiver) -> None:
     ben.get({"file": b"old"})
     ben.get({"file": b"new"})
-    (path,), (row,) = (ben.copy.folder / TRASH).iterdir(), ben.trash.rows()
+    (path,), (row,) = (ben.copy.parent / TRASH).iterdir(), ben.trash.rows()
     path.write_bytes(b"own")
     os.utime(path, ns=(row.mtime_ns, row.mtime_ns))
     ben.history.absorb([row])
@@ -266,7 +266,7 @@ def test_a_fault_in_any_operation_loses_nothing(
         ben.history.collect()
         ben.history.absorb(ben.trash.rows())
         assert ben.content() == current and serves(ben, old)
-        assert [path.read_bytes() for path in (ben.copy.folder / TRASH).iterdir()] == [b"my edit"]
+        assert [path.read_bytes() for path in (ben.copy.parent / TRASH).iterdir()] == [b"my edit"]
         assert stored_bytes(ben) <= ben.history.used_bytes
         return number in calls
 

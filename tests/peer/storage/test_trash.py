@@ -117,9 +117,9 @@ def test_manual_deletion_removes_a_row_but_an_unmounted_disk_does_not(ben: Recei
     get_versions(ben, b"1", b"2", b"3")
     location(ben.trash.rows()[0]).unlink()
     assert ben.trashed() == [b"2"]
-    ben.copy.folder.rename(tmp_path / "away")
+    ben.copy.parent.rename(tmp_path / "away")
     ben.trash.delete_expired(time.time())
-    (tmp_path / "away").rename(ben.copy.folder)
+    (tmp_path / "away").rename(ben.copy.parent)
     assert ben.trashed() == [b"2"]
 
 

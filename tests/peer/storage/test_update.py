@@ -197,7 +197,7 @@ def test_a_kill_during_the_recovery_loses_nothing(tmp_path: Path) -> None:
     for number, ben in receivers(tmp_path, {"": b"old"}, {}):
 
         def kill_before_the_exchange(_: int, ben: Receiver = ben) -> None:
-            if read_content(ben.copy.folder / TRASH):
+            if read_content(ben.copy.parent / TRASH):
                 raise Killed
 
         with pytest.raises(Killed), before_each_call(kill_before_the_exchange):
@@ -298,7 +298,7 @@ def test_a_write_to_a_file_that_was_just_trashed_becomes_a_conflict_copy(
     with (ben.target / "sub/file").open("r+b", buffering=0) as file:
 
         def write_once_it_is_trashed(_: int) -> None:
-            if not file.tell() and b"old" in read_content(ben.copy.folder / TRASH).values():
+            if not file.tell() and b"old" in read_content(ben.copy.parent / TRASH).values():
                 file.write(b"saved just now")
                 if is_killed:
                     raise Killed

@@ -20,7 +20,7 @@ State = tuple[tuple[tuple[bytes, int, int], ...], int, str | None]
 
 
 class Harness:
-    """A journal on a fake disk, and a model of every state it has had, by position."""
+    """A journal on a fake disk, and a model of every state it has had, by LSN."""
 
     def __init__(self, disk: FakeDisk, *, create: bool, segment_bytes: int = 300, seed: int = 0) -> None:
         self.disk = disk
@@ -115,7 +115,7 @@ class Harness:
 
 
 def check_state(found: Journal, states: dict[int, State], at_least: int, compacted: int) -> None:
-    """Assert that the recovered journal matches a modeled state at position `at_least` or later."""
+    """Assert that the recovered journal matches a modeled state at LSN `at_least` or later."""
     assert found.last_lsn >= at_least
     log, term, vote = states[found.last_lsn]
     assert (found.getCurrentTerm(), found.getVotedForNodeId()) == (term, vote)
@@ -157,9 +157,9 @@ def test_crash_at_any_step_keeps_what_was_synced(
         try:
             for action in actions:
                 harness.act(action, rng)
-                position = harness.journal.last_lsn
+                lsn = harness.journal.last_lsn
                 harness.journal.when_synced(
-                    position, lambda position=position, reported=reported: reported.add(position)
+                    lsn, lambda lsn=lsn, reported=reported: reported.add(lsn)
                 )
                 assert harness.journal.synced_index <= harness.journal.last_index
             harness.settle()
@@ -351,7 +351,7 @@ def test_group_commit_batches_writes_during_a_sync() -> None:
     assert harness.journal.synced_lsn == harness.journal.last_lsn
 
 
-def test_when_synced_calls_back_immediately_for_a_synced_position() -> None:
+def test_when_synced_calls_back_immediately_for_a_synced_lsn() -> None:
     harness = filled()
     called: list[bool] = []
     harness.journal.when_synced(harness.journal.synced_lsn, lambda: called.append(True))
@@ -426,10 +426,10 @@ def test_a_disk_full_at_any_byte_loses_nothing_and_recovers(free_bytes: int) -> 
         harness.add(b"command %d" % number)
         harness.settle()
     assert harness.full == [True]
-    position = harness.journal.last_lsn
+    lsn = harness.journal.last_lsn
     with pytest.raises(DiskFullError):
         harness.add(b"refused")
-    assert harness.journal.last_lsn == position
+    assert harness.journal.last_lsn == lsn
     harness.vote(9, "n3")  # The vote cannot be persisted yet, so it must not count as synced.
     harness.settle()
     harness.journal.onOneSecondTimer()
