@@ -52,7 +52,7 @@ class Drivers:
         """Create and start a driver. The caller must pass it to `stop` later.
 
         The first requests are sent in the next iteration of the event loop, so the caller can still set a
-        rate limit or hold the driver. `answered` has the peers that were found while fetching metadata.
+        rate limit or suspend the driver. `answered` has the peers that were found while fetching metadata.
         """
         driver = DownloadDriver(
             self._agent,
@@ -94,22 +94,22 @@ class Drivers:
             if driver.swarm.key == key:
                 self._peer_discovery.find(driver)
 
-    def hold(self, driver: DownloadDriver, *, is_held: bool) -> None:
-        """Pause or resume a driver. A held driver keeps its connections, but the others get its budget."""
-        if driver.is_held != is_held:
-            driver.is_held = is_held
-            if is_held:
+    def set_suspended(self, driver: DownloadDriver, *, is_suspended: bool) -> None:
+        """Pause or resume a driver. A suspended driver keeps its connections, but the others get its budget."""
+        if driver.is_suspended != is_suspended:
+            driver.is_suspended = is_suspended
+            if is_suspended:
                 driver.feed(ev.BudgetChanged(0, driver.own_limiter.bytes_per_second))
             self.update_budgets()
 
     def update_budgets(self) -> None:
-        """Divide the piece memory and the download rate evenly among the drivers that are not held.
+        """Divide the piece memory and the download rate evenly among the drivers that are not suspended.
 
         Call this after a limit has changed. Each driver gets at least two pieces, even if that exceeds the
         memory limit.
         """
         rate = self.limiter.bytes_per_second
-        running = [driver for driver in self._running if not driver.is_held]
+        running = [driver for driver in self._running if not driver.is_suspended]
         for driver in running:
             pieces = max(2, self._settings.memory_bytes // driver.piece_bytes // len(running))
             # A rate of 0 means unlimited, so the lowest nonzero limit applies.

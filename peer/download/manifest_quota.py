@@ -6,7 +6,7 @@ manifest is charged until it is deleted from the home, even if its download has 
 versions share is charged once.
 
 A tiny manifest can also have a million pieces, and each share that lists it takes bitfields in memory and in the
-home. So the total piece count of a publisher's held versions is limited too.
+home. So the total piece count of a publisher's offered versions is limited too.
 """
 
 from __future__ import annotations

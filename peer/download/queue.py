@@ -96,7 +96,7 @@ class DownloadQueue:
         for download, granted_at in self._open.items():
             # A stalled download keeps asking its peers, because nothing else shows that a silent one is back.
             is_probing = download.is_stalled and download.driver is not None and download.driver.has_source
-            download.set_held(granted_at is None and not is_probing)
+            download.set_suspended(granted_at is None and not is_probing)
         if self._open:
             self._schedule(self._timings.stall_seconds / 4)
 

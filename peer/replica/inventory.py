@@ -152,7 +152,7 @@ class Inventory:
                 if head is None or signature is None or self.shares.get(share.id) is not share:
                     continue
                 # Until a withdrawal is applied, any object of the share may be withdrawn content. That
-                # normally takes a moment, during which the versions still count as held.
+                # normally takes a moment, during which the versions still count as stored.
                 is_settled = head.withdrawn_revision <= share.record.withdrawn_revision
                 if is_settled or (self.is_reconciling and not for_reading):
                     path = share.directory.object_path(file_hash)
@@ -306,7 +306,7 @@ class Inventory:
 
     async def _offer(self, share: StoredShare, history: Sequence[t.FileView]) -> None:
         """Offer the stored versions that are not offered yet, as after a revert or adopting a directory."""
-        offered_ids = {held.version_id for held in self._offers.offered_versions(self.group, share.id)}
+        offered_ids = {offered.version_id for offered in self._offers.offered_versions(self.group, share.id)}
         for listed in history:
             if listed.version_id in offered_ids:
                 continue

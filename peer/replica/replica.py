@@ -375,9 +375,9 @@ class Replica:
             [job for job in jobs if (job.version.name, job.version.version_id) not in listed]
         )
         share = inventory.shares.get(head.file_id)
-        held = LocalShareState() if share is None else await inventory.reconcile(share, assignment, response)
+        local = LocalShareState() if share is None else await inventory.reconcile(share, assignment, response)
         for version in assignment.versions:
-            is_replicated = version.manifest_id in held.whole or version.version in assignment.covered
+            is_replicated = version.manifest_id in local.whole or version.version in assignment.covered
             if (
                 is_replicated
                 and version.manifest_id in self._orphaned_manifests - self._republished_manifests
@@ -390,7 +390,7 @@ class Replica:
             if not version.seeders or (failure is not None and failure.problem.code in _NO_SOURCE_CODES):
                 self._awaited.setdefault(version.manifest_id, {})[head.file_id] = name
 
-        decision = next_replica_action(assignment, held)
+        decision = next_replica_action(assignment, local)
         if decision is not EvictionStep.DELETE:
             inventory.over_replicated_since.pop(head.file_id, None)
         if isinstance(decision, StoreVersions):
@@ -399,7 +399,7 @@ class Replica:
             # Renewing a claim keeps other replicas away. After a failure, they should get their chance.
             has_new_job = any(downloads.last_failure(job.version) is None for job in jobs)
             is_extended = bool(jobs) and decision.first != assignment.first
-            is_unclaimed = assignment.first is None and bool(held.whole)
+            is_unclaimed = assignment.first is None and bool(local.whole)
             if has_new_job or is_extended or is_unclaimed:
                 actions.claims[name] = decision.first
         elif decision is EvictionStep.RELEASE:

@@ -65,7 +65,7 @@ class StoreVersions(Struct, frozen=True):
 
 
 def next_replica_action(
-    assignment: t.AssignmentView, held: LocalShareState
+    assignment: t.AssignmentView, local: LocalShareState
 ) -> StoreVersions | EvictionStep | None:
     """Return what a replica should do about a share, or None if there is nothing to do."""
     # Decide from the local state whether this copy is needed. The trackers know only what this replica has
@@ -73,19 +73,19 @@ def next_replica_action(
     own_numbers = {
         version.version
         for version in assignment.versions
-        if version.manifest_id in held.whole or version.manifest_id in held.was_whole
+        if version.manifest_id in local.whole or version.manifest_id in local.was_whole
     }
-    is_needed = held.has_orphans or not own_numbers <= set(assignment.covered)
+    is_needed = local.has_orphans or not own_numbers <= set(assignment.covered)
     if assignment.under_replicated is None and assignment.over_replicated and not is_needed:
         if assignment.first is not None:
             return EvictionStep.RELEASE
-        return EvictionStep.DELETE if held.exists else None
+        return EvictionStep.DELETE if local.exists else None
     # Store the history from the oldest version that is either claimed already or under-replicated.
     candidates = [number for number in (assignment.first, assignment.under_replicated) if number is not None]
-    if assignment.first is None and not held.is_released:
+    if assignment.first is None and not local.is_released:
         # The trackers have lost the claim, because they were restored or the share was deleted for a while.
         candidates += [
-            version.version for version in assignment.versions if version.manifest_id in held.whole
+            version.version for version in assignment.versions if version.manifest_id in local.whole
         ]
     if not candidates:
         return None
@@ -93,7 +93,7 @@ def next_replica_action(
     missing = [
         version
         for version in reversed(assignment.versions)
-        if version.version >= first and version.manifest_id not in held.whole
+        if version.version >= first and version.manifest_id not in local.whole
     ]
     return StoreVersions(first, missing)
 

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from cluster.client.errors import TrackerError
-from peer.sharing.held import offered_manifest_ids
+from peer.sharing.offer_table import offered_manifest_ids
 from peer.storage.history import History
 from peer.storage.store import Store
 from peer.storage.threads import Author, FileThreads, OnRead

@@ -1,4 +1,4 @@
-"""The rules by which `Offers` decides that a held version was withdrawn, lost or has expired, and which files that affects."""
+"""The rules by which `Offers` decides that an offered version was withdrawn, lost or has expired, and which files that affects."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Final
 
 from cluster.api import types as t
 from peer.manifest import Page
-from peer.sharing.held import OfferedManifest, OfferState
+from peer.sharing.offer_table import OfferedManifest, OfferState
 from peer.storage.store import Store
 from peer.tracker.group_view import GroupView, version_key
 from state_machine import limits
@@ -33,24 +33,24 @@ def hashes_only_in(store: Store, manifest_ids: Sequence[str], other_ids: Sequenc
 
 
 def next_state(
-    held: OfferedManifest, listed: Sequence[t.FileView], history: Sequence[t.FileView], view: GroupView
+    offer: OfferedManifest, listed: Sequence[t.FileView], history: Sequence[t.FileView], view: GroupView
 ) -> OfferState | None:
     """Return the state of a row, or None if its versions were withdrawn or pruned.
 
     `history` is empty if the group has no such share. `listed` are the versions in it that have the row's
     manifest.
     """
-    if is_still_listed(held, listed):
+    if is_still_listed(offer, listed):
         return OfferState.LISTED
-    newest = held.newest
-    if held.era != view.era:
+    newest = offer.newest
+    if offer.era != view.era:
         # The trackers have lost their latest changes. If those came after this version, it was withdrawn or pruned.
         if any(_was_published_after(version, newest) for version in history):
             return None
-        return OfferState.REMOVED if held.state is OfferState.REMOVED else OfferState.ORPHANED
+        return OfferState.REMOVED if offer.state is OfferState.REMOVED else OfferState.ORPHANED
     known_revision = max(view.revision, history[-1].modified_revision if history else 0)
     if newest.version_id > known_revision:
-        return held.state  # The view is older than this version, so its absence means nothing.
+        return offer.state  # The view is older than this version, so its absence means nothing.
     return None if history else OfferState.REMOVED
 
 
@@ -67,10 +67,10 @@ def _was_published_after(version: t.FileView, earlier: t.FileView) -> bool:
     return version.timeline == earlier.timeline or version.includes(earlier)
 
 
-def is_still_listed(held: OfferedManifest, listed: Sequence[t.FileView]) -> bool:
+def is_still_listed(offer: OfferedManifest, listed: Sequence[t.FileView]) -> bool:
     """Return whether `listed` has a version of the row, or one that repeated its manifest before any withdrawal."""
-    newest = held.newest
-    return have_common_version(held.versions, listed) or any(
+    newest = offer.newest
+    return have_common_version(offer.versions, listed) or any(
         version.era == newest.era and version.includes(newest) and version.precedes_withdrawals_since(newest)
         for version in listed
     )
@@ -85,9 +85,9 @@ def version_labels(versions: Iterable[t.FileView]) -> list[tuple[int, str, int]]
     return [(version.version_id, version.name, version.version) for version in versions]
 
 
-def has_expired(held: OfferedManifest) -> bool:
+def has_expired(offer: OfferedManifest) -> bool:
     """Return whether a row has been unlisted, or has no pieces, and is past its retention period."""
-    age_seconds = time.time() - held.changed_at
-    if held.state is not OfferState.LISTED:
+    age_seconds = time.time() - offer.changed_at
+    if offer.state is not OfferState.LISTED:
         return age_seconds > UNLISTED_RETENTION_SECONDS
-    return not held.is_whole and not any(held.have) and age_seconds > EMPTY_RETENTION_SECONDS
+    return not offer.is_whole and not any(offer.have) and age_seconds > EMPTY_RETENTION_SECONDS

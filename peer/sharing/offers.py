@@ -1,10 +1,10 @@
-"""Derives what this peer offers to other peers: the versions that it holds and that the trackers still list.
+"""Derives what this peer offers to other peers: the versions that it has and that the trackers still list.
 
-A held version is offered with the pieces that the store has anywhere in its group: in working copies, the
+An offered version is offered with the pieces that the store has anywhere in its group: in working copies, the
 trash or a replica. A *measurement* looks up those pieces in the index. `_sync_swarm` then makes the swarm and
 the announcements agree with the result.
 
-When a held version leaves its share's history, serving stops at once. In the background, the files that only
+When an offered version leaves its share's history, serving stops at once. In the background, the files that only
 this version had are marked `WITHDRAWN` in the index, so that they are neither served nor reused for another
 version. A member who publishes the same manifest again therefore gets nothing back.
 
@@ -28,12 +28,6 @@ from peer.bitfield import PieceSet, from_wire, full_mask, to_wire, without
 from peer.errors import is_unreachable_or_unknown, translate_tracker_error
 from peer.home.records import GroupKey, ShareKey
 from peer.manifest import Manifest
-from peer.sharing.held import (
-    OfferedManifest,
-    OfferState,
-    load_offered,
-    save_offered,
-)
 from peer.sharing.offer_rules import (
     has_expired,
     hashes_only_in,
@@ -41,6 +35,12 @@ from peer.sharing.offer_rules import (
     is_still_listed,
     next_state,
     version_labels,
+)
+from peer.sharing.offer_table import (
+    OfferedManifest,
+    OfferState,
+    load_offered,
+    save_offered,
 )
 from peer.storage.index import ContentScope
 from peer.storage.store import Store
@@ -65,7 +65,7 @@ EXPIRY_SECONDS: Final = 3600.0  # The interval between searches for rows that ar
 
 @dataclass(eq=False)
 class Offers:
-    """The held versions of one user, and their swarms. Use only from the event loop."""
+    """The offered versions of one user, and their swarms. Use only from the event loop."""
 
     _agent: TrackerAgent
     _store: Store
@@ -82,7 +82,7 @@ class Offers:
         # id. `Replicas` replaces this default.
         self.is_replicated: Callable[[GroupKey, int, str], bool] = lambda group, share_id, manifest_id: False
         # The rows by group, share id and manifest id. Only `_add` and `_remove` change this and `_by_swarm`.
-        self._held: dict[GroupKey, dict[int, dict[str, OfferedManifest]]] = {}
+        self._by_share: dict[GroupKey, dict[int, dict[str, OfferedManifest]]] = {}
         # The same rows by swarm. A swarm has several rows if several shares have the same manifest.
         self._by_swarm: dict[SwarmKey, list[OfferedManifest]] = {}
         # The total piece count of the rows, by group and publisher. A row stays charged to its first publisher.
@@ -98,8 +98,8 @@ class Offers:
 
     async def load(self) -> None:
         """Offer what was offered when the daemon last ran. Call this before the tracker agent starts."""
-        for held in await asyncio.to_thread(load_offered, self._store.database, self._agent.records_owner):
-            self._add(held)
+        for offer in await asyncio.to_thread(load_offered, self._store.database, self._agent.records_owner):
+            self._add(offer)
         for key in list(self._by_swarm):
             self._sync_swarm(key)
         self._tasks.supervise("the check of offered files", self._keep_measuring)
@@ -108,26 +108,26 @@ class Offers:
     # --- queries --------------------------------------------------------------------------------
 
     def offered_versions(self, group: GroupKey, share_id: int) -> list[t.FileView]:
-        """Return the held versions of a share, oldest first.
+        """Return the offered versions of a share, oldest first.
 
         They include the versions of a deleted share and those that the trackers lost in a restore, but no
         withdrawn or pruned version.
         """
-        versions = (version for held in self._of_share(group, share_id) for version in held.versions)
+        versions = (version for offer in self._of_share(group, share_id) for version in offer.versions)
         return sorted(versions, key=lambda version: version.version_id)
 
     def offers_any_version(self, group: GroupKey, share_id: int, name: str) -> bool:
         """Return whether one of the `offered_versions` is listed under this name. It stops at the first match."""
-        rows = self._held.get(group, {}).get(share_id, {}).values()
-        return any(name in self.share_names((group, held.manifest_id)) for held in rows)
+        rows = self._by_share.get(group, {}).get(share_id, {}).values()
+        return any(name in self.share_names((group, offer.manifest_id)) for offer in rows)
 
     def is_offered(self, key: SwarmKey) -> bool:
-        """Return whether a manifest is held, and its group still lists it."""
+        """Return whether a manifest has a row, and its group still lists it."""
         return bool(self._listed(key))
 
     def share_names(self, key: SwarmKey) -> set[str]:
         """Return the names of the shares for which `is_offered` is true."""
-        return {self._share_key(held).name for held in self._listed(key)}
+        return {self._share_key(offer).name for offer in self._listed(key)}
 
     def is_whole(self, key: SwarmKey) -> bool:
         """Return whether this peer offers every file of a version."""
@@ -136,7 +136,7 @@ class Offers:
 
     def pieces_after_offer(self, group: GroupKey, version: t.FileView) -> int:
         """Return the total piece count that `offer` would bring the publisher to, or 0 if it would add no row."""
-        if version.manifest_id in self._held.get(group, {}).get(version.file_id, ()):
+        if version.manifest_id in self._by_share.get(group, {}).get(version.file_id, ()):
             return 0
         return self._pieces[group, version.shared_by] + version.pieces
 
@@ -180,11 +180,11 @@ class Offers:
             await self._views.wait_for_histories(group, [share_id])
         # A withdrawal that was seen earlier must not unlist what the caller lists after this call.
         await self._wait_for_writes(group)
-        held = self._held.get(group, {}).get(share_id, {}).get(manifest.id)
+        offer = self._by_share.get(group, {}).get(share_id, {}).get(manifest.id)
         # The response to a publish may arrive after a restore has lost the version.
         era = view.era if view.is_loaded and not self._is_own(version) else version.era
-        if held is None:
-            held = OfferedManifest(
+        if offer is None:
+            offer = OfferedManifest(
                 group=group,
                 versions=[version],
                 era=era,
@@ -193,21 +193,21 @@ class Offers:
                 changed_at=time.time(),
                 have=to_wire(0, manifest.pieces),
             )
-            self._add(held)
-        elif not have_common_version(held.versions, [version]):
-            listed = held.versions if held.state is OfferState.LISTED else []
-            held.versions = sorted([*listed, version], key=lambda known: known.version_id)
-            held.state, held.era = OfferState.LISTED, era
-        self._rejections.pop(self._share_key(held), None)
+            self._add(offer)
+        elif not have_common_version(offer.versions, [version]):
+            listed = offer.versions if offer.state is OfferState.LISTED else []
+            offer.versions = sorted([*listed, version], key=lambda known: known.version_id)
+            offer.state, offer.era = OfferState.LISTED, era
+        self._rejections.pop(self._share_key(offer), None)
         self._compare_with_history(view, share_id)  # The version may have been withdrawn meanwhile.
-        await self._measure(held, must_save=True, has_all_files=has_all_files)
+        await self._measure(offer, must_save=True, has_all_files=has_all_files)
         if has_all_files:
             self._measure_later(group, [share_id])
 
     async def relist(self, group: GroupKey, version: t.FileView, file_hashes: Collection[bytes]) -> None:
-        """Serve `WITHDRAWN` files of a held version again. Raises OSError if the disk is full."""
+        """Serve `WITHDRAWN` files of an offered version again. Raises OSError if the disk is full."""
         # A withdrawal of this version takes the same lock, so it either prevents this write or undoes it.
-        async with self._lock(("held", group, version.file_id)):
+        async with self._lock(("write", group, version.file_id)):
             if self.is_offered((group, version.manifest_id)):
                 await finish_in_thread(
                     self._store.index.set_scope, group, version.file_id, file_hashes, ContentScope.GROUP
@@ -219,9 +219,9 @@ class Offers:
         Unlike the other methods, this blocks, and runs in the transaction that writes those rows.
         """
         rows = self._of_share(group, version.file_id)
-        held = [other for row in rows if row.state is not OfferState.REMOVED for other in row.versions]
-        if not have_common_version(held, [version]):
-            older = [other.manifest_id for other in held if other.version_id < version.version_id]
+        offered = [other for row in rows if row.state is not OfferState.REMOVED for other in row.versions]
+        if not have_common_version(offered, [version]):
+            older = [other.manifest_id for other in offered if other.version_id < version.version_id]
             lost = hashes_only_in(self._store, [version.manifest_id], older)
             self._store.index.set_scope(group, version.file_id, lost, ContentScope.WITHDRAWN)
 
@@ -231,26 +231,26 @@ class Offers:
         Unless `is_thorough` is set, the older versions of a large share are measured later in the background.
         """
         budget = FILES_MEASURED_AT_ONCE
-        for held in reversed(self._of_share(group, share_id)):
-            if held.state is not OfferState.LISTED:
+        for offer in reversed(self._of_share(group, share_id)):
+            if offer.state is not OfferState.LISTED:
                 continue
             if budget <= 0 and not is_thorough:
                 self._measure_later(group, [share_id])
                 return
-            budget -= max(held.file_count, FILES_PER_VERSION_MIN)
+            budget -= max(offer.file_count, FILES_PER_VERSION_MIN)
             try:
-                await self._measure(held)
+                await self._measure(offer)
             except OSError as error:
-                log.warning("not saved: %s/%s: %s", group.name, held.newest.name, error.strerror)
+                log.warning("not saved: %s/%s: %s", group.name, offer.newest.name, error.strerror)
 
     async def withdraw_share(self, group: GroupKey, share_id: int) -> None:
-        """Stop holding a share whose last working copy is gone, except for its replicated versions."""
+        """Stop offering a share whose last working copy is gone, except for its replicated versions."""
         released = [
-            held
-            for held in self._of_share(group, share_id)
+            offer
+            for offer in self._of_share(group, share_id)
             # If another share has the same manifest, a running download of it belongs to that share.
-            if not self._is_in_use(held)
-            or (len(self._by_swarm[held.swarm_key]) > 1 and not self._is_replicated(held))
+            if not self._is_in_use(offer)
+            or (len(self._by_swarm[offer.swarm_key]) > 1 and not self._is_replicated(offer))
         ]
         self._remove(released)
 
@@ -265,22 +265,22 @@ class Offers:
         await self._wait_for_writes(group)
         await self.refresh(group, share_id)
         # Other shares may have been offered with the files of this one.
-        self._measure_later(group, self._held.get(group, ()))
+        self._measure_later(group, self._by_share.get(group, ()))
 
     async def drop_old_versions(
         self, group: GroupKey, manifest_ids: Container[str], keep: Container[str]
     ) -> None:
-        """Stop holding these manifests, so that they can be deleted.
+        """Stop offering these manifests, so that they can be deleted.
 
         The manifests in `keep`, those that this user published and those that the replica stores stay.
         """
-        for share_id in list(self._held.get(group, ())):
+        for share_id in list(self._by_share.get(group, ())):
             dropped = [
-                held
-                for held in self._of_share(group, share_id)
-                if held.manifest_id in manifest_ids
-                and held.manifest_id not in keep
-                and not (self._is_in_use(held) or self._is_own(held.newest))
+                offer
+                for offer in self._of_share(group, share_id)
+                if offer.manifest_id in manifest_ids
+                and offer.manifest_id not in keep
+                and not (self._is_in_use(offer) or self._is_own(offer.newest))
             ]
             if dropped:
                 self._apply_changes(group, share_id, dropped)
@@ -294,8 +294,8 @@ class Offers:
 
         async def measure() -> None:
             try:
-                for held in self._listed(swarm.key):
-                    await self.refresh(held.group, held.share_id, is_thorough=True)
+                for offer in self._listed(swarm.key):
+                    await self.refresh(offer.group, offer.share_id, is_thorough=True)
                 await asyncio.sleep(LACK_SECONDS)
             finally:
                 self._lacking.discard(swarm.key)
@@ -315,10 +315,10 @@ class Offers:
 
     def _view_changed(self, view: GroupView, share_ids: Collection[int] | None) -> None:
         """Apply changes in a group to its rows. `share_ids` is None if any share may have changed."""
-        shares = self._held.get(view.key, {})
+        shares = self._by_share.get(view.key, {})
         for share_id in list(shares if share_ids is None else shares.keys() & share_ids):
-            for held in self._of_share(view.key, share_id):
-                self._rejections.pop(self._share_key(held), None)
+            for offer in self._of_share(view.key, share_id):
+                self._rejections.pop(self._share_key(offer), None)
             self._compare_with_history(view, share_id)
         if share_ids is None and view.is_loaded:
             self._block_requests_until_compared(view.key)
@@ -342,8 +342,8 @@ class Offers:
         history = view.history(share_id) if share_id in view.shares else []
         if view.is_loaded and history is not None:
             self._update_rows(view, share_id, rows, history)
-        for held in rows:
-            self._sync_swarm(held.swarm_key)
+        for offer in rows:
+            self._sync_swarm(offer.swarm_key)
 
     def _update_rows(
         self, view: GroupView, share_id: int, rows: Sequence[OfferedManifest], history: Sequence[t.FileView]
@@ -353,23 +353,23 @@ class Offers:
         for version in history:
             by_manifest.setdefault(version.manifest_id, []).append(version)
         changed, withdrawn, unlisted, relisted = [], [], [], []
-        for held in rows:
-            listed = by_manifest.get(held.manifest_id, [])
-            before = held.state, held.era, version_labels(held.versions)
-            state = next_state(held, listed, history, view)
+        for offer in rows:
+            listed = by_manifest.get(offer.manifest_id, [])
+            before = offer.state, offer.era, version_labels(offer.versions)
+            state = next_state(offer, listed, history, view)
             if state is None:
-                withdrawn.append(held)
+                withdrawn.append(offer)
                 continue
-            if state is not held.state:
+            if state is not offer.state:
                 if state is OfferState.REMOVED:
-                    unlisted.append(held)
-                elif held.state is OfferState.REMOVED and state is OfferState.LISTED:
-                    relisted.append(held)
-                held.state, held.changed_at = state, time.time()
-            if is_still_listed(held, listed):
-                held.versions, held.era = listed, view.era
-            if (held.state, held.era, version_labels(held.versions)) != before:
-                changed.append(held)
+                    unlisted.append(offer)
+                elif offer.state is OfferState.REMOVED and state is OfferState.LISTED:
+                    relisted.append(offer)
+                offer.state, offer.changed_at = state, time.time()
+            if is_still_listed(offer, listed):
+                offer.versions, offer.era = listed, view.era
+            if (offer.state, offer.era, version_labels(offer.versions)) != before:
+                changed.append(offer)
         if changed or withdrawn:
             self._apply_changes(view.key, share_id, withdrawn, changed, unlisted, relisted)
 
@@ -390,7 +390,7 @@ class Offers:
         self._remove(deleted)
         store, unlisted = self._store, [*unlisted, *deleted]
         remaining = [
-            held.manifest_id for held in self._of_share(group, share_id) if held.state is OfferState.LISTED
+            offer.manifest_id for offer in self._of_share(group, share_id) if offer.state is OfferState.LISTED
         ]
         # A version that is published here can prune another one before the publisher calls `offer`.
         view = self._views.get(group)
@@ -398,21 +398,21 @@ class Offers:
         own = {version.manifest_id for version in view.history(share_id) or () if self._is_own(version)}
         if head is not None and self._is_own(head):
             # A merge on another device of this user can pass on a withdrawn manifest that any editor has listed again.
-            is_repeated = any(held.manifest_id == head.manifest_id for held in unlisted)
+            is_repeated = any(offer.manifest_id == head.manifest_id for offer in unlisted)
             if head.sole_author or not (is_repeated and head.withdrawn_revision):
                 remaining.append(head.manifest_id)
-        for held in unlisted:
+        for offer in unlisted:
             # Forget that the manifest came from this group. Otherwise `Fetcher` would trust the saved
             # manifest if a member published the same id again.
-            while held.swarm_key in store.fetched:
-                store.fetched.remove(held.swarm_key)
+            while offer.swarm_key in store.fetched:
+                store.fetched.remove(offer.swarm_key)
 
         def write() -> None:
-            # A listed version whose response was lost is not held yet, and may no longer be the head.
+            # A listed version whose response was lost is not offered yet, and may no longer be the head.
             pending = {copy.pending.manifest_id for copy in list(store.copies.values()) if copy.pending}
             remaining.extend(own & pending)
-            lost = hashes_only_in(store, [held.manifest_id for held in unlisted], remaining)
-            regained = hashes_only_in(store, [held.manifest_id for held in relisted], [])
+            lost = hashes_only_in(store, [offer.manifest_id for offer in unlisted], remaining)
+            regained = hashes_only_in(store, [offer.manifest_id for offer in relisted], [])
             with self._store.database.transaction():
                 store.index.set_scope(group, share_id, lost, ContentScope.WITHDRAWN)
                 store.index.set_scope(group, share_id, regained, ContentScope.GROUP)
@@ -428,53 +428,53 @@ class Offers:
 
     def _of_share(self, group: GroupKey, share_id: int) -> list[OfferedManifest]:
         """Return the rows of a share, oldest first."""
-        rows = self._held.get(group, {}).get(share_id, {}).values()
-        return sorted(rows, key=lambda held: held.newest.version_id)
+        rows = self._by_share.get(group, {}).get(share_id, {}).values()
+        return sorted(rows, key=lambda offer: offer.newest.version_id)
 
     def _listed(self, key: SwarmKey) -> list[OfferedManifest]:
-        return [held for held in self._by_swarm.get(key, ()) if held.state is OfferState.LISTED]
+        return [offer for offer in self._by_swarm.get(key, ()) if offer.state is OfferState.LISTED]
 
-    def _share_key(self, held: OfferedManifest) -> ShareKey:
+    def _share_key(self, offer: OfferedManifest) -> ShareKey:
         """Return the key under which a row is announced, with the share's current name if that is known."""
-        view = self._views.get(held.group)
-        head = view.shares.get(held.share_id) if view.is_loaded else None
-        return ShareKey(held.group.name, (head or held.newest).name, held.manifest_id)
+        view = self._views.get(offer.group)
+        head = view.shares.get(offer.share_id) if view.is_loaded else None
+        return ShareKey(offer.group.name, (head or offer.newest).name, offer.manifest_id)
 
     def _is_own(self, version: t.FileView) -> bool:
         return version.shared_by == self._agent.user
 
-    def _is_replicated(self, held: OfferedManifest) -> bool:
-        return self.is_replicated(held.group, held.share_id, held.manifest_id)
+    def _is_replicated(self, offer: OfferedManifest) -> bool:
+        return self.is_replicated(offer.group, offer.share_id, offer.manifest_id)
 
-    def _is_in_use(self, held: OfferedManifest) -> bool:
-        return self._is_replicated(held) or held.swarm_key in self._fetching
+    def _is_in_use(self, offer: OfferedManifest) -> bool:
+        return self._is_replicated(offer) or offer.swarm_key in self._fetching
 
-    def _is_current(self, held: OfferedManifest) -> bool:
+    def _is_current(self, offer: OfferedManifest) -> bool:
         """Return whether this row object is still in use, and has been neither removed nor replaced."""
-        return held in self._by_swarm.get(held.swarm_key, ())
+        return offer in self._by_swarm.get(offer.swarm_key, ())
 
-    def _add(self, held: OfferedManifest) -> None:
+    def _add(self, offer: OfferedManifest) -> None:
         """Add a row in memory, and start watching its share. The caller saves the row."""
-        self._held.setdefault(held.group, {}).setdefault(held.share_id, {})[held.manifest_id] = held
-        self._by_swarm.setdefault(held.swarm_key, []).append(held)
-        self._publishers[held] = held.newest.shared_by
-        self._pieces[held.group, held.newest.shared_by] += held.pieces
-        self._views.track(held.group, held.share_id)
-        self._agent.join_group(held.group.name)
+        self._by_share.setdefault(offer.group, {}).setdefault(offer.share_id, {})[offer.manifest_id] = offer
+        self._by_swarm.setdefault(offer.swarm_key, []).append(offer)
+        self._publishers[offer] = offer.newest.shared_by
+        self._pieces[offer.group, offer.newest.shared_by] += offer.pieces
+        self._views.track(offer.group, offer.share_id)
+        self._agent.join_group(offer.group.name)
 
     def _remove(self, rows: Iterable[OfferedManifest]) -> None:
         """Stop offering versions and forget their rows. The caller deletes the rows from the table."""
-        for held in rows:
-            shares = self._held[held.group]
-            del shares[held.share_id][held.manifest_id]
-            if not shares[held.share_id]:
-                del shares[held.share_id]
-            self._by_swarm[held.swarm_key].remove(held)
-            if not self._by_swarm[held.swarm_key]:
-                del self._by_swarm[held.swarm_key]
-            self._pieces[held.group, self._publishers.pop(held)] -= held.pieces
-            self._rejections.pop(self._share_key(held), None)
-            self._sync_swarm(held.swarm_key)
+        for offer in rows:
+            shares = self._by_share[offer.group]
+            del shares[offer.share_id][offer.manifest_id]
+            if not shares[offer.share_id]:
+                del shares[offer.share_id]
+            self._by_swarm[offer.swarm_key].remove(offer)
+            if not self._by_swarm[offer.swarm_key]:
+                del self._by_swarm[offer.swarm_key]
+            self._pieces[offer.group, self._publishers.pop(offer)] -= offer.pieces
+            self._rejections.pop(self._share_key(offer), None)
+            self._sync_swarm(offer.swarm_key)
 
     def _save(self, saved: Iterable[OfferedManifest], deleted: Iterable[OfferedManifest] = ()) -> None:
         """Write rows to the table. Blocks. A row that was removed meanwhile is not written."""
@@ -491,7 +491,7 @@ class Offers:
 
         async def run() -> None:
             try:
-                async with self._lock(("held", group, share_id)):
+                async with self._lock(("write", group, share_id)):
                     await finish_in_thread(write)
             except OSError as error:
                 log.warning("a change in group %s was not saved: %s", group.name, error.strerror or error)
@@ -513,50 +513,50 @@ class Offers:
             shares = {(copy.group, copy.share_id) for copy in copies}
             bases = {(copy.group, copy.base.manifest_id) for copy in copies if copy.base is not None}
             expired = [
-                held
+                offer
                 for rows in self._by_swarm.values()
-                for held in rows
-                if has_expired(held) and held.swarm_key not in bases
+                for offer in rows
+                if has_expired(offer) and offer.swarm_key not in bases
                 # The history of each file in a folder is derived from the folder's manifests.
-                if (held.state is OfferState.LISTED and held.newest.kind == "file")
-                or (held.group, held.share_id) not in shares
+                if (offer.state is OfferState.LISTED and offer.newest.kind == "file")
+                or (offer.group, offer.share_id) not in shares
             ]
-            for held in expired:
-                if not self._is_in_use(held):
-                    self._apply_changes(held.group, held.share_id, [held])
+            for offer in expired:
+                if not self._is_in_use(offer):
+                    self._apply_changes(offer.group, offer.share_id, [offer])
             await asyncio.sleep(EXPIRY_SECONDS)
 
     # --- measuring ------------------------------------------------------------------------------
 
     async def _measure(
-        self, held: OfferedManifest, *, must_save: bool = False, has_all_files: bool = False
+        self, offer: OfferedManifest, *, must_save: bool = False, has_all_files: bool = False
     ) -> None:
         """Look up this device's pieces of a version, and offer them. Raises OSError if the disk is full.
 
         The result applies to all rows with this manifest in the group. Only changed rows are saved, and with
-        `must_save` also `held`. `has_all_files` spares the lookup.
+        `must_save` also `offer`. `has_all_files` spares the lookup.
         """
-        store, pieces = self._store, held.pieces
+        store, pieces = self._store, offer.pieces
 
         def look_up() -> tuple[PieceSet, bool]:
-            manifest = store.manifest(held.manifest_id)
-            return (0, False) if manifest is None else store.available_pieces(held.group, manifest)
+            manifest = store.manifest(offer.manifest_id)
+            return (0, False) if manifest is None else store.available_pieces(offer.group, manifest)
 
-        async with self._lock(("measure", held.swarm_key)):
-            if has_all_files or any(map(self._is_replicated, [held, *self._listed(held.swarm_key)])):
+        async with self._lock(("measure", offer.swarm_key)):
+            if has_all_files or any(map(self._is_replicated, [offer, *self._listed(offer.swarm_key)])):
                 have, is_whole = full_mask(pieces), True
             else:
                 have, is_whole = await asyncio.to_thread(look_up)
             measured = to_wire(have, pieces), is_whole
-            rows = self._by_swarm.get(held.swarm_key, [])
+            rows = self._by_swarm.get(offer.swarm_key, [])
             changed = [
-                row for row in rows if (must_save and row is held) or (row.have, row.is_whole) != measured
+                row for row in rows if (must_save and row is offer) or (row.have, row.is_whole) != measured
             ]
             for row in changed:
                 row.have, row.is_whole = measured
-            self._sync_swarm(held.swarm_key)
+            self._sync_swarm(offer.swarm_key)
         if changed:
-            async with self._lock(("held", held.group, held.share_id)):
+            async with self._lock(("write", offer.group, offer.share_id)):
                 await finish_in_thread(self._save, changed)
 
     def _measure_later(self, group: GroupKey, share_ids: Iterable[int]) -> None:
@@ -613,8 +613,8 @@ class Offers:
 
     def keep_pieces(self, swarm: Swarm) -> None:
         """Keep offering the pieces of a finished download while its files are moved into place."""
-        for held in self._by_swarm.get(swarm.key, ()):
-            held.have = to_wire(swarm.have, swarm.pieces)
+        for offer in self._by_swarm.get(swarm.key, ()):
+            offer.have = to_wire(swarm.have, swarm.pieces)
 
     def leave_if_unused(self, swarm: Swarm) -> None:
         """Leave a swarm that is not offered. While the version is being read, stay connected without pieces."""
@@ -629,16 +629,16 @@ class Offers:
             swarm.is_whole = False
             self._set_pieces(swarm, 0)
 
-    def _is_offered(self, held: OfferedManifest) -> bool:
+    def _is_offered(self, offer: OfferedManifest) -> bool:
         """Return whether a listed row should be announced. Unlike `is_offered`, this considers its content."""
-        if self._views.get(held.group).lost_reason or self._share_key(held) in self._rejections:
+        if self._views.get(offer.group).lost_reason or self._share_key(offer) in self._rejections:
             return False
-        if held.is_whole or any(held.have) or held.swarm_key in self._fetching:
+        if offer.is_whole or any(offer.have) or offer.swarm_key in self._fetching:
             return True
         # Other devices need the manifest to build on the version, unless a later one includes it. Even then, they
         # need it if its parent may be withdrawn.
-        version, latest = held.newest, next(reversed(self._held[held.group][held.share_id].values()))
-        is_included = held is not latest and latest.newest.includes(version)
+        version, latest = offer.newest, next(reversed(self._by_share[offer.group][offer.share_id].values()))
+        is_included = offer is not latest and latest.newest.includes(version)
         return version.parent_id != 0 and (
             not is_included or latest.newest.withdrawn_revision > version.parent_id
         )
@@ -646,7 +646,7 @@ class Offers:
     def _sync_swarm(self, key: SwarmKey) -> None:
         """Make a swarm and its announcements agree with the rows."""
         group, manifest_id = key
-        offered = {self._share_key(held): held for held in self._listed(key) if self._is_offered(held)}
+        offered = {self._share_key(offer): offer for offer in self._listed(key) if self._is_offered(offer)}
         measured = next(iter(offered.values()), None)
         swarm = self._swarms.get(key) if measured is None else self.swarm_of(key, measured.pieces)
         if swarm is None:
@@ -656,9 +656,9 @@ class Offers:
         if measured is not None and key not in self._fetching:
             swarm.is_whole = measured.is_whole
             self._set_pieces(swarm, from_wire(measured.have, swarm.pieces))
-        for share_key, held in offered.items():
+        for share_key, offer in offered.items():
             # A replica's copy keeps counting while another download of its version runs.
-            is_replicated = self._is_replicated(held)
+            is_replicated = self._is_replicated(offer)
             self._agent.announcer.announce(
                 share_key, complete=swarm.is_whole or is_replicated, is_in_replica=is_replicated
             )

@@ -130,7 +130,7 @@ class Reconciler:
             disk=live.local.disk,
             user=self._agent.user,
             is_offline=self._agent.trackers_unreachable,
-            held=set(map(version_key, self._offers.offered_versions(copy.group, copy.share_id))),
+            offered=set(map(version_key, self._offers.offered_versions(copy.group, copy.share_id))),
             unavailable=live.unavailable,
             failures=live.failures,
             now=now,
@@ -246,8 +246,8 @@ class Reconciler:
             live.timer.cancel()
         self.on_planned(live.copy.group)
         self._copies.backing_off.discard(live)
-        # `WorkingCopies.suspended` marks the working copy as dirty again when it releases its hold.
-        if live not in self._copies or live.holds:
+        # `WorkingCopies.suspended` marks the working copy as dirty again when its block ends.
+        if live not in self._copies or live.suspensions:
             self._manifests.update(live, ())
             return
         situation = self.situation(live)

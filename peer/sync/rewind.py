@@ -191,7 +191,7 @@ class Rewinder:
             live.copy.group, live.name, version.manifest_id, patience_seconds=patience_seconds
         )
         try:
-            await self._downloads.hold_manifest(request, version, situation.folder.quota_bytes)
+            await self._downloads.offer_manifest(request, version, situation.folder.quota_bytes)
         except TrimaranError as error:
             if must_wait and is_transient(error) and (failure is None or failure.count < ADOPTION_RETRIES):
                 raise

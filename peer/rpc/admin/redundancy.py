@@ -156,7 +156,7 @@ def _durability(group: str, risk: t.RiskResponse, folders: list[r.SyncFolder]) -
     question = f"Are the files of {group} safe if a device is lost?"
     for folder in folders:
         # The trackers know nothing of unpublished changes. In the other states, those are about to be published.
-        is_held_up = folder.sync_state not in (
+        is_delayed = folder.sync_state not in (
             r.SyncState.UP_TO_DATE,
             r.SyncState.SYNCING,
             r.SyncState.WAITING,
@@ -165,7 +165,7 @@ def _durability(group: str, risk: t.RiskResponse, folders: list[r.SyncFolder]) -
             folder.group == group
             and folder.mode in ("two-way", "send-only")
             and folder.unpublished
-            and is_held_up
+            and is_delayed
         ):
             reason = f"this device has changes to {folder.name} that are not published"
             return _answer(

@@ -75,9 +75,9 @@ def _mark(index: Index, copy: WorkingCopy, unfinished: set[str], entry: Entry) -
     `unfinished` has the copy's outstanding paths and the directories above them.
     """
     path = f"{copy.top}/{entry.path}"
-    if (held := index.content_at(copy, path)) is None:
+    if (found := index.content_at(copy, path)) is None:
         return ""
-    content, status = held
+    content, status = found
     if entry.kind == "folder":
         if copy.base and copy.base.manifest_id != entry.manifest_id and copy.is_whole:
             return "old"

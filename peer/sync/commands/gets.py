@@ -294,8 +294,8 @@ class Gets:
                 continue
             on_progress(progress)
             is_active = progress.peers or progress.state in (State.VERIFYING, State.QUEUED)
-            is_held_up = self._agent.trackers_unreachable or (live.download and live.download.is_behind_other)
-            if progress.done_bytes != done_bytes or is_active or is_held_up:
+            is_delayed = self._agent.trackers_unreachable or (live.download and live.download.is_behind_other)
+            if progress.done_bytes != done_bytes or is_active or is_delayed:
                 last_progress_at, done_bytes = time.monotonic(), progress.done_bytes
             elif gives_up and time.monotonic() - last_progress_at > self._agent.timings.give_up_seconds:
                 await self._give_up(live, progress)

@@ -211,8 +211,8 @@ class Shares:
             while not outcome.done():
                 await asyncio.wait({outcome}, timeout=self._agent.timings.tracker_probe_seconds)
                 # The planner settles an earlier pending version first, and that needs a tracker.
-                is_held_up = live.copy.pending and not isinstance(live.step, Share)
-                if is_held_up and self._agent.trackers_unreachable:
+                is_delayed = live.copy.pending and not isinstance(live.step, Share)
+                if is_delayed and self._agent.trackers_unreachable:
                     raise UnavailableError("No tracker is reachable.", code="cluster-unavailable")
         finally:
             live.listeners.remove(on_progress)

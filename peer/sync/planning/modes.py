@@ -94,7 +94,7 @@ def _plan_send_only(situation: Situation, folder: FolderConfig, head: t.FileView
             yield ahead_status(situation, base)
         # A two-way folder completes a busy version whose author is away. That must not stop the author.
         is_safe = fate_of(situation, base) in (Fate.LISTED, Fate.PRUNED)
-        if base.is_busy and is_safe and head.includes(base) and version_key(head) in situation.held:
+        if base.is_busy and is_safe and head.includes(base) and version_key(head) in situation.offered:
             yield Advance(head.version_id)
     if has_version(copy, head) and _awaits_manifest(situation, head):
         yield SYNCING

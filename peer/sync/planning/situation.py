@@ -177,7 +177,9 @@ class Situation(Struct, frozen=True, kw_only=True):
     disk: DiskState
     user: str = ""  # The signed-in user, as the trackers name the author of a version.
     is_offline: bool = False  # No tracker has responded lately.
-    held: Collection[VersionKey] = ()  # The versions whose manifests this device offers, and the lost ones.
+    offered: Collection[
+        VersionKey
+    ] = ()  # The versions whose manifests this device offers, and the lost ones.
     unavailable: Mapping[VersionKey, Status] = {}  # The versions whose manifests did not arrive in time.
     failures: Mapping[type, Failure] = {}  # The latest failure of each type of step.
     now: float = 0.0  # On the clock of `Failure.retry_at`.

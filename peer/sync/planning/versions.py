@@ -1,7 +1,7 @@
 """Chooses the version that a working copy builds on, from the share's history.
 
-A version is *listed* while it is in the trackers' history, *held* if this device has and offers its manifest,
-and *lost* if a restore or a rollback of the trackers has dropped it. A held version may lack some of its
+A version is *listed* while it is in the trackers' history, *offered* if this device has and serves its manifest,
+and *lost* if a restore or a rollback of the trackers has dropped it. An offered version may lack some of its
 files.
 
 Lineages are sets, so each version is included in the base and has nothing new, includes the base and can
@@ -36,8 +36,8 @@ def fate_of(situation: Situation, version: t.FileView) -> Fate:
     """Classify a version. Until the history is loaded, every version looks lost or pruned."""
     if situation.is_listed(version):
         return Fate.LISTED
-    # Only lost versions stay held without being listed. With another share id, the whole share was lost.
-    if version_key(version) in situation.held or version.file_id != situation.copy.share_id:
+    # Only lost versions stay offered without being listed. With another share id, the whole share was lost.
+    if version_key(version) in situation.offered or version.file_id != situation.copy.share_id:
         return Fate.LOST
     return Fate.PRUNED_OR_WITHDRAWN if _has_withdrawal_since(situation, version) else Fate.PRUNED
 
@@ -54,33 +54,33 @@ def has_version(copy: WorkingCopy, version: t.FileView) -> bool:
 def target_version(situation: Situation) -> t.FileView | None:
     """Return the version that a working copy should have as its base, or None if none is available yet.
 
-    For a two-way folder, that is the newest held version that includes the base. For any other, it is the head.
+    For a two-way folder, that is the newest offered version that includes the base. For any other, it is the head.
     """
     folder, head, base = situation.folder, situation.head, situation.copy.base
     if folder is None or folder.mode != "two-way" or head is None or situation.copy.is_pinned:
         return head
-    held = _held_versions(situation, head)
+    offered = _offered_versions(situation, head)
     if base is None:
         # The update fetches the manifest of a first version by itself.
-        return next(iter(held), None) if head.parent_id else head
-    successor = next((version for version in held if version.includes(base)), None)
+        return next(iter(offered), None) if head.parent_id else head
+    successor = next((version for version in offered if version.includes(base)), None)
     if not _may_be_withdrawn(situation, base):
         return successor or base
     # Building on the base would publish its content again. If an absent version still has some of its files, any other
     # one would move them to the trash, from where they are not served.
     if (replacement := replacement_of_base(situation)) is not None:
-        if replacement in held:
+        if replacement in offered:
             return replacement
         # Wait for the replacement, and settle for a later version only once the search has timed out.
         return successor if version_key(replacement) in situation.unavailable else None
     # No version includes the base, so it was skipped and then withdrawn. Any later version undoes its changes.
-    return next((version for version in held if version_key(version) > version_key(base)), None)
+    return next((version for version in offered if version_key(version) > version_key(base)), None)
 
 
 def missing_versions(situation: Situation) -> list[t.FileView]:
     """Return the listed versions whose manifests should be fetched, newest first.
 
-    A two-way folder needs those that neither the base nor a held version includes, and the base's `replacement_of_base`. A
+    A two-way folder needs those that neither the base nor an offered version includes, and the base's `replacement_of_base`. A
     share that has only one version leaves no choice, so its first update fetches the manifest.
     """
     copy, folder, head = situation.copy, situation.folder, situation.head
@@ -92,7 +92,7 @@ def missing_versions(situation: Situation) -> list[t.FileView]:
         is_author = copy.base is not None and copy.base.shared_by == situation.user
         is_synced = any(version.is_automatic for version in situation.history or [head])
         is_needed = is_author and is_synced and not (folder and folder.receives)
-        return [head] if is_needed and version_key(head) not in situation.held else []
+        return [head] if is_needed and version_key(head) not in situation.offered else []
     if not (copy.base or head.parent_id) or not _is_wanted(situation, folder, head):
         return []
     known = [copy.base] if copy.base else []
@@ -101,13 +101,13 @@ def missing_versions(situation: Situation) -> list[t.FileView]:
     for version in reversed(situation.history or [head]):
         is_known = any(other.includes(version) for other in known)
         if version is replacement or not (is_known or 0 < folder.max_size_bytes < version.size_bytes):
-            (known if version_key(version) in situation.held else missing).append(version)
+            (known if version_key(version) in situation.offered else missing).append(version)
     return missing
 
 
 def due_merge(situation: Situation, head: t.FileView, ours: t.FileView) -> MergeVersions | None:
-    """Return the step that merges a held version which `ours` lacks, or that lists the changes of `ours` again."""
-    for theirs in _held_versions(situation, head):
+    """Return the step that merges an offered version which `ours` lacks, or that lists the changes of `ours` again."""
+    for theirs in _offered_versions(situation, head):
         if not ours.includes(theirs):
             return MergeVersions(head.version_id, version_key(ours), version_key(theirs))
     # A version that the trackers have lost has no swarm, so it cannot wait for a successor that is unavailable.
@@ -152,12 +152,14 @@ def _may_be_withdrawn(situation: Situation, base: t.FileView) -> bool:
     return fate is Fate.PRUNED_OR_WITHDRAWN
 
 
-def _held_versions(situation: Situation, head: t.FileView) -> list[t.FileView]:
+def _offered_versions(situation: Situation, head: t.FileView) -> list[t.FileView]:
     """Return the listed versions that a two-way folder can merge, newest first. Other folders merge none."""
     if situation.folder is None or situation.folder.mode != "two-way":
         return []
     return [
-        version for version in reversed(situation.history or [head]) if version_key(version) in situation.held
+        version
+        for version in reversed(situation.history or [head])
+        if version_key(version) in situation.offered
     ]
 
 

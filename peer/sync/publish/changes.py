@@ -142,7 +142,7 @@ class ChangePublisher:
             label, selector = conflict_label(copy.user, time.time()), Selector(folder.selection)
             carried |= next_version.carry_along(after, updates, rows, moves, selector, parent, label)
         # The files of a base that has left the history are served again only after an update has checked them.
-        is_unlisted = folder.receives and base is not None and version_key(base) not in situation.held
+        is_unlisted = folder.receives and base is not None and version_key(base) not in situation.offered
         lacks_directory = any(row is None and path in after for path, row in updates.items())
         if carried or is_unlisted or lacks_directory:
             live.apply(transitions.recheck)

@@ -83,7 +83,7 @@ class DivergentVersions:
 
 def _may_republish_withdrawn_files(situation: Situation, step: MergeVersions, lineage: Lineage) -> bool:
     """Whether rows with the withdrawn scope must stop the merge of a lost base. Pruning sets that scope too."""
-    if step.ours not in situation.held:
+    if step.ours not in situation.offered:
         return True  # The base itself left the history before the restore.
     # A file is deleted before it is withdrawn. A merge that includes the head has that deletion, and drops the file.
     head = situation.head

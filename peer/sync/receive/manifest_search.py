@@ -103,4 +103,4 @@ class ManifestSearch:
         async with self._lock((version.shared_by, version.version_id % REQUESTS_PER_AUTHOR_MAX)):
             folder = live.synced_folder
             request.name = live.name
-            await self._downloads.hold_manifest(request, version, folder.quota_bytes if folder else 0)
+            await self._downloads.offer_manifest(request, version, folder.quota_bytes if folder else 0)

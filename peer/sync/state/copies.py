@@ -85,7 +85,7 @@ class LiveCopy:
     busy_head: tuple[int, float] = (0, 0.0)  # The id of the latest busy head, and when it was first seen.
     has_open_staging: bool = False  # The staging folder may be open, so `close_staging` has to flush it.
     timer: asyncio.TimerHandle | None = None  # Runs the planner again.
-    holds: int = 0  # The number of active `suspended` blocks. No step starts unless it is 0.
+    suspensions: int = 0  # The number of active `suspended` blocks. No step starts unless it is 0.
 
     # The result of `copy.request`, or its `TrimaranError`. It is cancelled if the request is withdrawn.
     outcome: asyncio.Future[Any] | None = None
@@ -419,7 +419,7 @@ class WorkingCopies:
         With `cancels`, the running step is first cancelled and awaited, so a step must not use that on its
         own working copy.
         """
-        live.holds += 1
+        live.suspensions += 1
         try:
             if cancels:
                 if live.task:
@@ -428,7 +428,7 @@ class WorkingCopies:
                 await self.close_staging(live)
             yield
         finally:
-            live.holds -= 1
+            live.suspensions -= 1
             self.mark_dirty(live)
 
     async def close_staging(self, live: LiveCopy) -> None:

@@ -81,7 +81,7 @@ class GroupSyncStatus(Struct, frozen=True):
 
     seen_revision: int  # The revision of the trackers' state at which the shares were listed.
     files: Mapping[str, ShareStatus]  # The status of each share, by name.
-    has_patterns: bool = False  # Include or exclude patterns apply, so a partial folder may count as held.
+    has_patterns: bool = False  # Include or exclude patterns apply, so a partial folder may count as stored.
     failure: str = ""  # Why no share can be synced, or "". If it is set, every share is reported as failed.
 
     def report(self) -> SyncReport:

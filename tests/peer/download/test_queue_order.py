@@ -39,7 +39,7 @@ async def test_started_downloads_go_first_then_the_smallest_and_failed_ones_last
                 order.append("resumed")
                 may_end["started"].set()
 
-        started.is_stalled, started.set_held = False, Mock(side_effect=set_held)
-        await until(lambda: started.set_held.called)
+        started.is_stalled, started.set_suspended = False, Mock(side_effect=set_held)
+        await until(lambda: started.set_suspended.called)
         may_end["blocker"].set()
     assert order[2:] == ["resumed", "small", "large", "failed"]

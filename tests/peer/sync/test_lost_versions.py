@@ -326,7 +326,7 @@ async def test_the_successor_of_a_withdrawn_base_is_requested_again_when_a_later
     await edit(ben, budget="300")
     await ben.rm(f"{SHARE}@2")
     await edit(ben, budget="400")
-    hold_manifest, attempts, has_stalled = Downloads.hold_manifest, {3: 0, 4: 0}, asyncio.Event()
+    offer_manifest, attempts, has_stalled = Downloads.offer_manifest, {3: 0, 4: 0}, asyncio.Event()
 
     async def fail_once_and_then_stall_the_successor(
         downloads: Downloads, request: Any, version: Any, quota: int
@@ -338,10 +338,10 @@ async def test_the_successor_of_a_withdrawn_base_is_requested_again_when_a_later
             has_stalled.set()
             await asyncio.Event().wait()
         await has_stalled.wait()
-        await hold_manifest(downloads, request, version, quota)
+        await offer_manifest(downloads, request, version, quota)
 
     with monkeypatch.context() as patch:
-        patch.setattr(Downloads, "hold_manifest", fail_once_and_then_stall_the_successor)
+        patch.setattr(Downloads, "offer_manifest", fail_once_and_then_stall_the_successor)
         await ana.start(timings=fast(unavailable_seconds=30, rescan_seconds=0.5))
         await arrives(directory_of(ana) / "budget", "400")
     await arrives(directory_of(await start_syncing(devices, "cy")) / "results", "only on this device")

@@ -16,7 +16,7 @@ import pytest
 
 from peer.chunks import FILE_BYTES_MAX, ChunkList, blake3_digest
 from peer.manifest import MIB, FileEntry, FolderEntry, LinkEntry, Manifest, Root
-from peer.sharing.held import load_offered
+from peer.sharing.offer_table import load_offered
 from peer.storage.staging import Staging
 from peer.storage.store import Store
 from peer.storage.updates.updater import Updater

@@ -256,7 +256,7 @@ async def test_an_edit_interrupts_a_download_in_which_a_timeout_is_expiring(
 async def test_a_command_interrupts_a_download_in_which_a_timeout_is_expiring(
     team: Team, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    await hold_download_in_expiring_timeout(team, monkeypatch, lambda live: live.holds)
+    await hold_download_in_expiring_timeout(team, monkeypatch, lambda live: live.suspensions)
     async with asyncio.timeout(30):
         await team.ben.sync.remove("boats/work")
 

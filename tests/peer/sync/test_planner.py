@@ -202,7 +202,7 @@ def situation_of(mode: SyncMode, facts: list[str]) -> Situation:
         folder=FolderConfig(group=GROUP, name="work", path="/work", mode=mode, **fields("folder")),
         view=view,
         disk=replace(DiskState(presence=Presence.PRESENT), **fields("disk")),
-        held=set(map(version_key, history)),
+        offered=set(map(version_key, history)),
     )
     situation = replace(situation, **fields(""))
     if "then it fails" in facts and isinstance(step := next_step(situation), Step):

@@ -9,7 +9,7 @@ import pytest
 
 from cluster.api.positions import Position
 from cluster.client.client import TrackerClient
-from peer.sharing.held import OfferState, load_offered
+from peer.sharing.offer_table import OfferState, load_offered
 from testkit.files import arrives, read, write
 from testkit.peers.devices import Device, Devices
 from testkit.peers.replicas import Crew, stored_contents

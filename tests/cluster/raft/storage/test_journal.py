@@ -158,9 +158,7 @@ def test_crash_at_any_step_keeps_what_was_synced(
             for action in actions:
                 harness.act(action, rng)
                 lsn = harness.journal.last_lsn
-                harness.journal.when_synced(
-                    lsn, lambda lsn=lsn, reported=reported: reported.add(lsn)
-                )
+                harness.journal.when_synced(lsn, lambda lsn=lsn, reported=reported: reported.add(lsn))
                 assert harness.journal.synced_index <= harness.journal.last_index
             harness.settle()
             if rng.random() < 0.5:

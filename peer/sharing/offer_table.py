@@ -1,4 +1,4 @@
-"""The `held` table: the manifests that came from a group or were published here, and their local pieces.
+"""The table of offers, named `held`: the manifests that came from a group or were published here, and their local pieces.
 
 Any member can publish any manifest id, so a manifest in the home proves nothing about who may have it. Only a
 row in this table lets the peer serve a version to a group. `Offers` is the only writer. All functions block.
@@ -19,7 +19,7 @@ from peer.swarm.swarm import SwarmKey
 
 
 class OfferState(StrEnum):
-    """What the trackers last said about a held manifest. A withdrawn or pruned manifest has no row at all."""
+    """What the trackers last said about an offered manifest. A withdrawn or pruned manifest has no row at all."""
 
     LISTED = "listed"
     REMOVED = "removed"  # Its share was deleted, and may be restored.
@@ -27,7 +27,7 @@ class OfferState(StrEnum):
 
 
 class OfferedManifest(Struct, kw_only=True, eq=False):
-    """A row of the `held` table: one manifest of one share. Rows are mutable, and compare by identity."""
+    """An offer, which is a row of the table: one manifest of one share. Rows are mutable, and compare by identity."""
 
     group: GroupKey
     # The versions with this manifest that were last seen in the share's history, oldest first. Never empty.
@@ -76,8 +76,8 @@ def save_offered(
 ) -> None:
     """Delete and save rows in one transaction. Raises OSError if the disk is full."""
 
-    def key(held: OfferedManifest) -> tuple[str, str, int, str]:
-        return user, str(held.group), held.share_id, held.manifest_id
+    def key(offer: OfferedManifest) -> tuple[str, str, int, str]:
+        return user, str(offer.group), offer.share_id, offer.manifest_id
 
     with database.transaction() as sql:
         sql.executemany(
@@ -86,10 +86,10 @@ def save_offered(
         )
         sql.executemany(
             "INSERT OR REPLACE INTO held VALUES (?, ?, ?, ?, ?)",
-            ((*key(held), msgspec.msgpack.encode(held)) for held in saved),
+            ((*key(offer), msgspec.msgpack.encode(offer)) for offer in saved),
         )
 
 
 def offered_manifest_ids(database: StateDatabase) -> set[str]:
-    """Return the ids of the manifests that any user of the home holds."""
+    """Return the ids of the manifests that any user of the home offers."""
     return {manifest_id for (manifest_id,) in database.read("SELECT manifest_id FROM held", ())}
