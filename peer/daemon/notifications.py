@@ -55,14 +55,14 @@ def folder_notices(folder: SyncFolder) -> Iterator[Notice]:
     for question in folder.questions:
         yield Notice((folder.folder, question.kind), f"{name}: {question.message}")
     originals = (conflict.original for conflict in folder.conflicts if conflict.code == "conflict")
-    for original in dict.fromkeys(originals) if folder.mode != "mirror" else ():
+    for original in dict.fromkeys(originals) if not folder.undoes_local_changes else ():
         yield Notice(
             (original,), f"{name}: {base_name(original)} was changed on two devices. Both versions are kept."
         )
     # A laptop that is offline without changes, or a file that is still being written, needs nobody.
     is_stuck = (
         folder.sync_state in (SyncState.STALLED, SyncState.BLOCKED, SyncState.PARTIAL)
-        or (folder.sync_state is SyncState.OFFLINE and folder.unpublished and folder.mode != "receive-only")
+        or (folder.sync_state is SyncState.OFFLINE and folder.unpublished and not folder.is_receive_only)
         or (
             folder.sync_state is SyncState.WAITING
             and any(share.code in NO_SOURCE_CODES for share in folder.skipped)

@@ -93,7 +93,7 @@ class Downloads:
         """
         group, name = parse_shared_name(shared)
         report = await conflicts.group_folder(self._host, group)
-        if report is not None and report.mode != "mirror" and not report.command:
+        if report is not None and not report.is_deployment:
             codes = {share.code for share in report.skipped if share.name == name}
             codes |= {
                 issue.code for issue in report.ignored if issue.path.startswith(f"{report.folder}/{name}/")

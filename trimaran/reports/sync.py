@@ -20,6 +20,67 @@ SyncMode = Literal["two-way", "receive-only", "mirror", "send-only"]
 Answer = Literal["delete", "revert", "restore", "ignore", "share"]
 
 
+class FolderKind:
+    """The questions that code asks about the target and the mode of a synced folder, as properties.
+
+    | Mode | Publishes | Receives | A local change is |
+    |---|---|---|---|
+    | two-way | yes | yes | merged with the group's changes |
+    | send-only | yes | no | published |
+    | receive-only | no | yes | kept, and never published |
+    | mirror | no | yes | undone |
+    """
+
+    __slots__ = ()
+
+    name: str  # The share's name, which is empty for a group folder.
+    mode: SyncMode
+    command: str
+
+    @property
+    def is_group_folder(self) -> bool:
+        """Whether the folder has an entry for each share of a group."""
+        return not self.name
+
+    @property
+    def is_single_share(self) -> bool:
+        """Whether the folder is the working copy of one share. This is the opposite of `is_group_folder`."""
+        return bool(self.name)
+
+    @property
+    def publishes(self) -> bool:
+        """Whether local changes are published automatically."""
+        return self.mode in ("two-way", "send-only")
+
+    @property
+    def receives(self) -> bool:
+        """Whether new versions are downloaded automatically."""
+        return self.mode != "send-only"
+
+    @property
+    def is_two_way(self) -> bool:
+        return self.publishes and self.receives
+
+    @property
+    def undoes_local_changes(self) -> bool:
+        """Whether the folder is a mirror."""
+        return self.mode == "mirror"
+
+    @property
+    def merges(self) -> bool:
+        """Whether new versions are downloaded around local changes, which stay. That can cause conflicts."""
+        return self.receives and not self.undoes_local_changes
+
+    @property
+    def is_receive_only(self) -> bool:
+        return self.merges and not self.publishes
+
+    @property
+    def is_deployment(self) -> bool:
+        """Whether a service may run from the folder, because it is a mirror or has a hook."""
+        return self.undoes_local_changes or bool(self.command)
+
+
 class FolderOptions(FrozenStruct):
     """The options that a shared or synced path keeps until they are changed. Patterns are as in `.gitignore`."""
 
@@ -110,7 +171,7 @@ class Question(FrozenStruct):
     published_count: int = 0
 
 
-class SyncFolder(FolderOptions):
+class SyncFolder(FolderOptions, FolderKind):
     """A synced folder: its options, how many shares are up to date or pending, and which are skipped."""
 
     group: str

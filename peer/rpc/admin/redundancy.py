@@ -161,12 +161,7 @@ def _durability(group: str, risk: t.RiskResponse, folders: list[r.SyncFolder]) -
             r.SyncState.SYNCING,
             r.SyncState.WAITING,
         )
-        if (
-            folder.group == group
-            and folder.mode in ("two-way", "send-only")
-            and folder.unpublished
-            and is_delayed
-        ):
+        if folder.group == group and folder.publishes and folder.unpublished and is_delayed:
             reason = f"this device has changes to {folder.name} that are not published"
             return _answer(
                 question, _Fault(reason, f"Its synced folder says why: {command_line('sync list')}")

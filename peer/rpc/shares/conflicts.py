@@ -40,7 +40,7 @@ async def find_conflict(host: Host, group: str, path: str) -> LiveCopy:
     engine = await host.engine()
     for report in await (await host.session()).synced_folders():
         paths = [conflict.path for conflict in report.conflicts if conflict.code == "conflict"]
-        if report.group == group and report.mode != "mirror" and path in paths:
+        if report.group == group and not report.undoes_local_changes and path in paths:
             top = Path(path).relative_to(report.folder).parts[0] if not report.name else ""
             for live in engine.sync.copies.at(f"{report.folder}/{conflict_original_path(top) or top}"):
                 return live

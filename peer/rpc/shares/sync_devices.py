@@ -34,7 +34,7 @@ async def add_devices(host: Host, peer_id: str, report: SyncFolder) -> None:
 
 async def _possible_only_copies(host: Host, report: SyncFolder) -> list[str]:
     """Return the names of the shares for which a publishing folder may be the only source, newest first."""
-    if report.mode not in ("two-way", "send-only"):
+    if not report.publishes:
         return []
     if report.name:
         return [report.name]

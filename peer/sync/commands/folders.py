@@ -132,7 +132,7 @@ class Folders:
         if (folder.check or other.check) and may_overlap(folder.path, other.path):
             raise errors.already_synced(path, other)
         # A share must not be synced two-way at two paths of one device.
-        if folder.mode == other.mode == "two-way" and other.group.name == folder.group.name:
+        if folder.is_two_way and other.is_two_way and other.group.name == folder.group.name:
             members = (live for live in self._copies.in_folder(other) if live.is_saved)
             if any(live.name == folder.name and not live.copy.is_removed for live in members):
                 raise ConflictError(
@@ -143,7 +143,7 @@ class Folders:
 
     def _may_nest(self, inner: FolderConfig, outer: FolderConfig) -> bool:
         """Whether a two-way folder may take over an entry of a group folder, as it does at the default paths."""
-        if outer.name or outer.mode != "receive-only" or outer.group != inner.group:
+        if outer.name or not outer.is_receive_only or outer.group != inner.group:
             return False
         # It would publish the files of a deleted share, or of one whose name this disk may not tell apart.
         occupants = [live for live in self._copies.at(inner.path) if live.own_folder is None]
@@ -495,7 +495,7 @@ def _prepare_directory(folder: FolderConfig, copy_paths: Collection[str]) -> Non
     user's files. Existing working copies (`copy_paths`) are allowed.
     """
     path, marker = Path(folder.path), metadata.mirror_marker(folder)
-    if folder.mode != "mirror":
+    if not folder.undoes_local_changes:
         with suppress(OSError):
             marker.unlink()
     elif not os.path.lexists(marker) and folder.path not in copy_paths and os.path.lexists(path):
@@ -508,7 +508,7 @@ def _prepare_directory(folder: FolderConfig, copy_paths: Collection[str]) -> Non
                 hint="A mirror needs its own folder. Choose a new or empty one. If you have moved the mirror here, use `sync move`.",
             )
     marker.parent.parent.mkdir(parents=True, exist_ok=True)
-    if folder.mode == "mirror":
+    if folder.undoes_local_changes:
         metadata.create(marker.parent.parent)
         marker.touch()
     elif not folder.name or (folder.receives and path.is_dir()):

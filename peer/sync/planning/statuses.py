@@ -79,7 +79,7 @@ def stale_status(copy: WorkingCopy, head: t.FileView) -> Status:
 def why_skipped(situation: Situation, folder: FolderConfig, head: t.FileView) -> Status | None:
     """Return why the user's options or actions leave a share out, or None if they do not."""
     copy = situation.copy
-    if copy.is_dismissed or (situation.disk.presence is Presence.DELETED and folder.mode != "mirror"):
+    if copy.is_dismissed or (situation.disk.presence is Presence.DELETED and not folder.undoes_local_changes):
         again = command_line("get", f"{copy.group.name}/{head.name}", output=copy.output)
         move = command_line("sync move", folder.target, "DIR")
         if_moved = f" If you moved it, run `{move}`." if folder.name else ""

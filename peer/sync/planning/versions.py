@@ -57,7 +57,7 @@ def target_version(situation: Situation) -> t.FileView | None:
     For a two-way folder, that is the newest offered version that includes the base. For any other, it is the head.
     """
     folder, head, base = situation.folder, situation.head, situation.copy.base
-    if folder is None or folder.mode != "two-way" or head is None or situation.copy.is_pinned:
+    if folder is None or not folder.is_two_way or head is None or situation.copy.is_pinned:
         return head
     offered = _offered_versions(situation, head)
     if base is None:
@@ -86,7 +86,7 @@ def missing_versions(situation: Situation) -> list[t.FileView]:
     copy, folder, head = situation.copy, situation.folder, situation.head
     if head is None or copy.is_pinned:
         return []
-    if folder is None or folder.mode != "two-way":
+    if folder is None or not folder.is_two_way:
         # Peers exchange content within the swarm of one version. An author who receives nothing must therefore
         # hold the head, in case the two-way folders have merged its version before downloading the files.
         is_author = copy.base is not None and copy.base.shared_by == situation.user
@@ -154,7 +154,7 @@ def _may_be_withdrawn(situation: Situation, base: t.FileView) -> bool:
 
 def _offered_versions(situation: Situation, head: t.FileView) -> list[t.FileView]:
     """Return the listed versions that a two-way folder can merge, newest first. Other folders merge none."""
-    if situation.folder is None or situation.folder.mode != "two-way":
+    if situation.folder is None or not situation.folder.is_two_way:
         return []
     return [
         version

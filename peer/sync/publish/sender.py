@@ -244,7 +244,7 @@ class VersionSender:
     async def _send(self, live: LiveCopy, manifest: Manifest, pending: PendingPublish) -> t.FileView:
         """Send a pending version to the trackers, as a compare-and-set on its parent. This saves nothing."""
         copy, folder = live.copy, live.synced_folder
-        is_two_way = pending.is_automatic and folder is not None and folder.mode == "two-way"
+        is_two_way = pending.is_automatic and folder is not None and folder.is_two_way
         # A lost share that is created again keeps its editors.
         is_restricted = copy.base is not None and copy.base.editors != "all"
         return await publish_manifest(

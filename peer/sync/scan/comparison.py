@@ -289,7 +289,7 @@ class Comparison:
 
     def _find_deviations(self, folder: FolderConfig, rows: Mapping[str, Row], found: Observation) -> None:
         """Find what differs from the rows in a folder that only receives, except its hook's output."""
-        copy, selector, is_mirror = self.copy, Selector(folder.selection), folder.mode == "mirror"
+        copy, selector, is_mirror = self.copy, Selector(folder.selection), folder.undoes_local_changes
         with Tree(copy.parent) as tree:
             for path, row in rows.items():
                 is_selected = path == copy.top or selector.selects(path, is_folder=row.is_folder)

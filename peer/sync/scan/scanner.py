@@ -209,7 +209,7 @@ class Scanner:
         """
         copy, folder = live.copy, live.synced_folder
         # A running step (`live.task`) may itself be recreating the path.
-        if folder is None or folder.mode != "two-way" or live.task is not None:
+        if folder is None or not folder.is_two_way or live.task is not None:
             return False
         if copy.deleted_at is None or time.time() - copy.deleted_at < folder.busy_timeout_seconds:
             return False
@@ -374,7 +374,9 @@ class Scanner:
 
 def _allows_partial_scan(live: LiveCopy, paths: Container[str]) -> bool:
     folder, is_present = live.synced_folder, live.local.disk.presence is Presence.PRESENT
-    return folder is not None and folder.mode != "mirror" and is_present and live.copy.top not in paths
+    return (
+        folder is not None and not folder.undoes_local_changes and is_present and live.copy.top not in paths
+    )
 
 
 def _folder_path(live: LiveCopy) -> str:

@@ -77,7 +77,7 @@ class Watcher:
         try:
             while True:
                 self._copies.folders_changed.clear()
-                watched = [folder for folder in self._copies.all_folders() if folder.mode != "receive-only"]
+                watched = [folder for folder in self._copies.all_folders() if not folder.is_receive_only]
                 found = await self._find_roots(watched)
                 # A folder whose disk does not respond keeps its watches, but new ones would block the event loop.
                 is_changed = self._roots is None or any(

@@ -302,7 +302,7 @@ class WorkingCopies:
         so that it never reverts the user's own files.
         """
         folder = live.synced_folder
-        if folder and folder.mode == "mirror" and (live.copy.is_source or self.others_within(live)):
+        if folder and folder.undoes_local_changes and (live.copy.is_source or self.others_within(live)):
             return replace(folder, mode="receive-only")
         return folder
 
@@ -324,7 +324,7 @@ class WorkingCopies:
         Any member can choose a share's name, and the two-way folder would publish that share's files.
         """
         for folder in self.folders.values():
-            if folder.mode == "two-way" and may_overlap(path, folder.path):
+            if folder.is_two_way and may_overlap(path, folder.path):
                 raise errors.already_synced(Path(path), folder)
 
     def in_folder(self, folder: FolderConfig) -> list[LiveCopy]:

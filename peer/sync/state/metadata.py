@@ -26,7 +26,9 @@ def choose_place(path: Path, folder: FolderConfig | None) -> MetadataPlace:
         return "parent"  # A directory cannot be exchanged with a part of itself.
     if path.is_dir() and not path.is_symlink() and (prefers_inside(folder) or not _can_use_parent(path)):
         return "inside"
-    return "parent" if folder is not None and (folder.mode == "mirror" or not folder.name) else "on-demand"
+    return (
+        "parent" if folder is not None and (folder.undoes_local_changes or not folder.name) else "on-demand"
+    )
 
 
 def prefers_inside(folder: FolderConfig | None) -> bool:
@@ -34,7 +36,7 @@ def prefers_inside(folder: FolderConfig | None) -> bool:
 
     A web server may serve a mirror, and a send-only folder may be a read-only directory or the output of a build.
     """
-    return folder is not None and bool(folder.name) and folder.mode in ("two-way", "receive-only")
+    return folder is not None and bool(folder.name) and folder.merges
 
 
 def _can_use_parent(path: Path) -> bool:
@@ -83,7 +85,7 @@ def is_disk_unavailable(copy: WorkingCopy, folder: FolderConfig) -> bool:
             return not (copy.parent / METADATA_FOLDER).is_dir()
         if has_content(copy.path):  # The metadata directory counts, and `rm -r folder/*` spares it.
             return False
-        if folder.mode == "mirror":
+        if folder.undoes_local_changes:
             return not mirror_marker(folder).exists()
         if Path(copy.path).is_dir():
             # A send-only folder has no marker, so it relies on the mass deletion guard unless that is off.

@@ -68,7 +68,7 @@ def advance_marker(live: LiveCopy) -> None:
 
 def _writable_marker(live: LiveCopy) -> Path | None:
     folder = live.synced_folder
-    if folder is None or folder.mode in ("mirror", "send-only"):
+    if folder is None or not folder.merges:
         return None
     marker = marker_path(live.copy, folder)
     return marker if os.access(marker.parent, os.W_OK) else None

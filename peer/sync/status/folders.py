@@ -144,7 +144,7 @@ class FolderReports:
             if live is not None:
                 report.conflicts.extend(self._conflicts(live, folder))
                 disk = live.local.disk
-                changed = (*disk.changes, *disk.busy, *disk.added) if folder.mode != "mirror" else ()
+                changed = (*disk.changes, *disk.busy, *disk.added) if not folder.undoes_local_changes else ()
                 report.unpublished.extend(str(live.copy.parent / path) for path in islice(changed, PATHS_MAX))
                 # Until the driver starts, a thread may still be preparing the staging folder.
                 if live.download and live.download.driver and live.download.staging:
@@ -243,7 +243,7 @@ class FolderReports:
 
     def _unshared_entries(self, folder: FolderConfig, entries: list[Path]) -> Iterator[str]:
         """Yield the user's own entries in a group folder, which never publishes them."""
-        if folder.name or folder.mode == "mirror":
+        if folder.name or folder.undoes_local_changes:
             return
         selector = Selector(folder.selection)
         for entry in entries:
@@ -254,7 +254,7 @@ class FolderReports:
     def _is_mirrored(self, live: LiveCopy) -> bool:
         """Whether local changes to a working copy are reverted, so that its conflicts cannot be resolved here."""
         folder = self._copies.effective_folder(live)
-        return folder is not None and folder.mode == "mirror"
+        return folder is not None and folder.undoes_local_changes
 
     def _ignored(self, folder: FolderConfig) -> Iterator[Conflict]:
         for live in self._copies.in_folder(folder):
@@ -273,7 +273,7 @@ class FolderReports:
             if issue.code not in QUESTIONS and not folder.skips_on_purpose(issue):
                 yield _skipped_path(copy.parent / path, issue)
         # A mirror treats some working copies as receive-only, so their local changes are not reverted.
-        is_spared = folder.mode == "mirror" and not self._is_mirrored(live)
+        is_spared = folder.undoes_local_changes and not self._is_mirrored(live)
         if is_spared and (live.local.disk.changes or live.local.disk.added):
             yield Conflict(path=copy.path, reason=NOT_MIRRORED, code="local-changes")
 

@@ -69,7 +69,7 @@ class Renames:
             await self._copies.forget(live)
         elif copy.is_source or self._copies.others_within(live):
             await self._detach(live)
-        elif folder.mode == "mirror" and situation.head is None:
+        elif folder.undoes_local_changes and situation.head is None:
             await self.move_to_trash(copy, "another share has taken its name")
             await self._copies.forget(live)
         else:
