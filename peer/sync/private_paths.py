@@ -60,7 +60,7 @@ class _Rules:
             return tuple(map(normalize, patterns))
 
         self._normalize = normalize
-        self._is_single_share = bool(folder.name)
+        self._is_single_share = folder.is_single_share
         self._ignored = Patterns(normalized(*DEFAULT_IGNORES, *options.exclude))
         self._secrets = Patterns(normalized(*SECRETS))
         self.allowed_secrets = Patterns(normalized(*options.allow_secrets))
@@ -226,7 +226,7 @@ class PrivatePaths:
     def _is_secret_file(self, path: str, status: os.stat_result) -> bool:
         """Whether a file contains a private key, or marks its directory as one with Trimaran's keys."""
         location, relative = self._copy.parent / path, path_in_share(path)
-        if not stat.S_ISREG(status.st_mode) or (self._folder.name and not relative):
+        if not stat.S_ISREG(status.st_mode) or (self._folder.is_single_share and not relative):
             return False
         return location.name in secret_folder_markers(location.parent) or bool(
             secret_reason(location, status, self._exact.allowed_secrets, relative)
@@ -235,7 +235,7 @@ class PrivatePaths:
     def _has_alias(self, path: str) -> bool:
         """Whether an existing path also exists under another spelling. Unlike a probe, this writes nothing."""
         directory = self._copy.parent
-        if self._folder.name:
+        if self._folder.is_single_share:
             # The root of a single share may be a mount point, whose name is on another file system.
             directory, path = Path(self._copy.path), path_in_share(path)
         return any(os.path.lexists(directory / other) for other in _spellings(path) if other != path)
@@ -315,7 +315,7 @@ def _with_name(path: str, name: str) -> str:
 def scan_options(store: Store, own: FolderConfig, folder: FolderConfig | None) -> ScanOptions:
     """Combine a working copy's own settings with those of the group folder that it may be in. Blocks."""
     exclude, allow_secrets, dereference = own.exclude, own.allow_secrets, own.dereference
-    if folder is not None and not folder.name:
+    if folder is not None and folder.is_group_folder:
         exclude += _exclusions_in_share(folder)
     received_links = store.index.received_links() if dereference else ()
     return ScanOptions(
@@ -333,7 +333,9 @@ def saved_scan_options(store: Store, copy: WorkingCopy, folder: FolderConfig) ->
 
 def _exclusions_in_share(folder: FolderConfig) -> tuple[str, ...]:
     # A group folder's patterns with a slash do not start at the share. The selector applies them.
-    return tuple(pattern for pattern in folder.exclude if folder.name or "/" not in pattern.rstrip("/"))
+    return tuple(
+        pattern for pattern in folder.exclude if folder.is_single_share or "/" not in pattern.rstrip("/")
+    )
 
 
 def ignores_of(copy: WorkingCopy, folder: FolderConfig | None) -> Ignores:

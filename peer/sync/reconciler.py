@@ -115,7 +115,7 @@ class Reconciler:
         """
         copy, folder = live.copy, self._copies.effective_folder(live)
         head, exclusion, is_elsewhere = live.head, "", False
-        if folder is not None and not folder.name and head is not None:
+        if folder is not None and folder.is_group_folder and head is not None:
             exclusion = _exclusion(folder, head)
             is_elsewhere = self._is_elsewhere(live, head)
         now, busy_seconds = time.monotonic(), 0.0

@@ -32,7 +32,7 @@ Keep = Literal["copy", "original", "both"]
 async def group_folder(host: Host, group: str) -> SyncFolder | None:
     """Return the status of the folder that syncs a whole group, or None if there is none."""
     reports = await (await host.session()).synced_folders()
-    return next((report for report in reports if report.group == group and not report.name), None)
+    return next((report for report in reports if report.group == group and report.is_group_folder), None)
 
 
 async def find_conflict(host: Host, group: str, path: str) -> LiveCopy:
@@ -41,7 +41,7 @@ async def find_conflict(host: Host, group: str, path: str) -> LiveCopy:
     for report in await (await host.session()).synced_folders():
         paths = [conflict.path for conflict in report.conflicts if conflict.code == "conflict"]
         if report.group == group and not report.undoes_local_changes and path in paths:
-            top = Path(path).relative_to(report.folder).parts[0] if not report.name else ""
+            top = Path(path).relative_to(report.folder).parts[0] if report.is_group_folder else ""
             for live in engine.sync.copies.at(f"{report.folder}/{conflict_original_path(top) or top}"):
                 return live
     raise NotFoundError("This conflict is already resolved. Nothing was changed.", code="no-conflict")

@@ -36,7 +36,7 @@ async def select(
     await engine.sync.folders.check(changed)
 
     # The rows decide, because a path that the user has already deleted still has snapshots and a pending deletion.
-    paths = [f"{base_name(folder.path)}/{name}" for name in remove] if folder.name else remove
+    paths = [f"{base_name(folder.path)}/{name}" for name in remove] if folder.is_single_share else remove
     affected = {
         live
         for live in engine.sync.copies.in_folder(folder)
@@ -59,7 +59,7 @@ async def _free_space(host: Host, live: LiveCopy, folder: FolderConfig, patterns
     The files go to the trash first, and stay there unless another device still has a copy.
     """
     engine = await host.engine()
-    copy, selector = live.copy, Selector(Selection(patterns, has_name=not folder.name))
+    copy, selector = live.copy, Selector(Selection(patterns, has_name=folder.is_group_folder))
     async with engine.sync.copies.suspended(live):
         rows = engine.store.index.iter_rows(copy)
         contents = await asyncio.to_thread(

@@ -36,7 +36,7 @@ async def _possible_only_copies(host: Host, report: SyncFolder) -> list[str]:
     """Return the names of the shares for which a publishing folder may be the only source, newest first."""
     if not report.publishes:
         return []
-    if report.name:
+    if report.is_single_share:
         return [report.name]
     listing = await host.read(t.ListFiles(report.group, copies=True))
     newest_first = sorted(listing.files, key=lambda head: -head.version_id)

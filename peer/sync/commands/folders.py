@@ -72,7 +72,7 @@ class Folders:
     ) -> FolderConfig:
         """Return the settings from which `sync add` starts. Their path is another one if that folder has moved."""
         for folder in self._copies.all_folders():
-            if (folder.group.name, folder.path, bool(folder.name)) == (group.name, path, bool(name)):
+            if (folder.group.name, folder.path, folder.is_single_share) == (group.name, path, bool(name)):
                 return folder
         for folder in self.matching(group.name, name):
             if await self._has_moved(folder, path):
@@ -85,7 +85,7 @@ class Folders:
         """Return the group folder for the name "", and otherwise the folders of a share, by its old or new name."""
 
         def has_name(folder: FolderConfig) -> bool:
-            if not (folder.name and name):
+            if not (folder.is_single_share and name):
                 return folder.name == name
             return name in (folder.name, *(live.name for live in self._copies.in_folder(folder)))
 
@@ -100,12 +100,12 @@ class Folders:
         Patterns((*folder.allow_secrets, *folder.allow_unsafe))
         self._copies.reject_replica(path)
         if folder.receives:
-            if not folder.name:
+            if folder.is_group_folder:
                 reject_group_folder(folder.group.name, path)
             await asyncio.to_thread(reject_homes, self._store.home.folder, path / METADATA_FOLDER)
         if (
             folder.check
-            and folder.name
+            and folder.is_single_share
             and await asyncio.to_thread(metadata.choose_place, path, None) == "inside"
         ):
             raise cannot_switch(
@@ -143,7 +143,7 @@ class Folders:
 
     def _may_nest(self, inner: FolderConfig, outer: FolderConfig) -> bool:
         """Whether a two-way folder may take over an entry of a group folder, as it does at the default paths."""
-        if outer.name or not outer.is_receive_only or outer.group != inner.group:
+        if outer.is_single_share or not outer.is_receive_only or outer.group != inner.group:
             return False
         # It would publish the files of a deleted share, or of one whose name this disk may not tell apart.
         occupants = [live for live in self._copies.at(inner.path) if live.own_folder is None]
@@ -194,14 +194,14 @@ class Folders:
             # `previous` is the same folder with its old options. A change between a group folder and a single
             # share counts as a new folder instead.
             previous = copies.folders.get((folder.group, folder.path))
-            if previous is not None and bool(previous.name) != bool(folder.name):
+            if previous is not None and previous.is_single_share != folder.is_single_share:
                 previous = None
             for other in copies.all_folders():
                 if other is not previous and _replaces(folder, other):
                     await self._remove(other)
             folder = await self._replace(previous, folder)
             self._top_level.unavailable.pop(previous or folder, None)
-            if folder.name or previous is None:  # A group folder does this only once.
+            if folder.is_single_share or previous is None:  # A group folder does this only once.
                 await self._review_records(folder, is_new=previous is None)
             self._activate(folder)
             if previous is not None and previous.command not in ("", folder.command):
@@ -237,7 +237,7 @@ class Folders:
 
     def _occupants(self, folder: FolderConfig) -> list[LiveCopy]:
         """Return the working copies, of any group, at the path of a single share or directly in a group folder."""
-        if folder.name:
+        if folder.is_single_share:
             return self._copies.at(folder.path)
         return [live for live in self._copies.within(folder.path) if str(live.copy.parent) == folder.path]
 
@@ -248,7 +248,7 @@ class Folders:
             for live in self._occupants(folder)
             if live.copy.base and live.copy.group.name == folder.group.name
             # Adding a folder again is how the user accepts the share that took a renamed share's name.
-            if not folder.name or folder.name in (live.name, live.copy.synced_as)
+            if folder.is_group_folder or folder.name in (live.name, live.copy.synced_as)
         }
 
     async def _review_records(self, folder: FolderConfig, *, is_new: bool) -> None:
@@ -258,7 +258,7 @@ class Folders:
             copy = live.copy
             if copy.group != folder.group or live.is_nested_in(folder):
                 continue
-            is_wanted = not folder.name or live.name == folder.name
+            is_wanted = folder.is_group_folder or live.name == folder.name
             # A folder keeps its renamed share. If it only receives, the owner decides which share may follow.
             is_wanted |= not is_new and folder.receives and copy.synced_as == folder.name
             live.apply(transitions.join_folder, folder.name if is_wanted else "")
@@ -327,7 +327,7 @@ class Folders:
         self._top_level.unavailable.pop(folder, None)
         copies.folders_changed.set()
         for live in members:
-            if folder.name and live.group_folder is not None:
+            if folder.is_single_share and live.group_folder is not None:
                 async with copies.suspended(live), live.lock:
                     live.apply(transitions.join_folder, "")
                 if live.is_saved:
@@ -434,7 +434,7 @@ class Folders:
             with self._trash.changing(Path(folder.path).parent), self._store.database.transaction():
                 if not moved.link:
                     self._store.index.move_trash(
-                        folder.path, str(Path(moved.path).parent) if folder.name else moved.path
+                        folder.path, str(Path(moved.path).parent) if folder.is_single_share else moved.path
                     )
                 for live, copy in records.items():
                     if live.is_saved:
@@ -485,7 +485,9 @@ class Folders:
 
 def _replaces(new: FolderConfig, old: FolderConfig) -> bool:
     """Whether adding one folder ends another. A group has one group folder, and one folder at each path."""
-    return new.group.name == old.group.name and (new.path == old.path or not (new.name or old.name))
+    return new.group.name == old.group.name and (
+        new.path == old.path or not (new.is_single_share or old.is_single_share)
+    )
 
 
 def _prepare_directory(folder: FolderConfig, copy_paths: Collection[str]) -> None:
@@ -511,7 +513,7 @@ def _prepare_directory(folder: FolderConfig, copy_paths: Collection[str]) -> Non
     if folder.undoes_local_changes:
         metadata.create(marker.parent.parent)
         marker.touch()
-    elif not folder.name or (folder.receives and path.is_dir()):
+    elif folder.is_group_folder or (folder.receives and path.is_dir()):
         metadata.create(path)
 
 

@@ -140,7 +140,7 @@ PLANNERS: Final[Mapping[SyncMode, Callable[[Situation, FolderConfig, t.FileView]
 def _adopt_existing_files(situation: Situation, folder: FolderConfig, head: t.FileView) -> Candidates:
     """Compare the files with the history before they are merged without a base."""
     # In a group folder, a member has chosen the name, and must not take over the user's files with it.
-    is_new = situation.copy.base is None and folder.name and not situation.has_tried_adoption
+    is_new = situation.copy.base is None and folder.is_single_share and not situation.has_tried_adoption
     if is_new or situation.copy.is_restored:
         yield Adopt(head.version_id)
         yield SYNCING

@@ -239,7 +239,7 @@ def _get(situation: Situation, request: GetRequest) -> Step | Status:
 def _successor(situation: Situation) -> t.FileView | None:
     """Return the other share that the working copy should belong to, if there is one."""
     copy, folder = situation.copy, situation.folder
-    follows_name = folder is not None and bool(folder.name) and not folder.publishes
+    follows_name = folder is not None and folder.is_single_share and not folder.publishes
     other = situation.view.by_name(folder.name if folder and follows_name else copy.name)
     if other is None or other.file_id == copy.share_id:
         return None
@@ -268,7 +268,7 @@ def _why_not_followed(situation: Situation, successor: t.FileView) -> Status | N
     previous share anyway. Admins could too, but the group view has no roles, so their shares are refused.
     """
     copy, folder = situation.copy, situation.folder
-    if folder is None or not folder.name or (folder.publishes and copy.base is None):
+    if folder is None or folder.is_group_folder or (folder.publishes and copy.base is None):
         return None
     previous = situation.head or copy.base or copy.bound_to
     if previous is None:
@@ -311,7 +311,7 @@ def _sync(situation: Situation, folder: FolderConfig) -> Candidates:
     if head is None:
         yield from _without_share(situation, folder)
         return
-    if not folder.name and copy.top != head.name:
+    if folder.is_group_folder and copy.top != head.name:
         yield from _follow_rename(situation, head)
         return
     if (skipped := why_skipped(situation, folder, head)) is not None:
@@ -323,7 +323,7 @@ def _sync(situation: Situation, folder: FolderConfig) -> Candidates:
 def _without_share(situation: Situation, folder: FolderConfig) -> Candidates:
     """Yield the candidates for a working copy whose share is new, deleted, or lost in a restore."""
     copy, disk = situation.copy, situation.disk
-    other = None if folder.name else situation.view.by_name(copy.top)
+    other = None if folder.is_single_share else situation.view.by_name(copy.top)
     if not copy.share_id:
         if folder.publishes and disk.changes:
             yield Publish(0, disk.serial)

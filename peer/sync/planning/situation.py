@@ -168,7 +168,6 @@ class Situation(Struct, frozen=True, kw_only=True):
     """Everything that decides what happens to one working copy.
 
     `copy` and `disk` are snapshots. `view` is not, so `head` and `history` can change whenever a step awaits.
-    `folder.name` is the share that the folder syncs, and is empty for a group folder.
     """
 
     copy: WorkingCopy

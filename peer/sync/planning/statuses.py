@@ -82,7 +82,7 @@ def why_skipped(situation: Situation, folder: FolderConfig, head: t.FileView) ->
     if copy.is_dismissed or (situation.disk.presence is Presence.DELETED and not folder.undoes_local_changes):
         again = command_line("get", f"{copy.group.name}/{head.name}", output=copy.output)
         move = command_line("sync move", folder.target, "DIR")
-        if_moved = f" If you moved it, run `{move}`." if folder.name else ""
+        if_moved = f" If you moved it, run `{move}`." if folder.is_single_share else ""
         message = f"it was deleted locally, so it is no longer synced, but the group still has it.{if_moved} To sync it again: {again}"
         return Status(SyncState.SKIPPED, "deleted-locally", message)
     if situation.exclusion:

@@ -21,10 +21,10 @@ def shared_folder_advice(group: str) -> str:
 
 def why_mode_is_unsupported(folder: FolderConfig, *, is_file: bool) -> Unsupported | None:
     """Return why a folder cannot have its mode, or None. `is_file` says that its share or its path is a file."""
-    if not folder.is_two_way or (folder.name and not is_file):
+    if not folder.is_two_way or (folder.is_single_share and not is_file):
         return None
     download = command_line("sync add", folder.target, folder.path, mode="receive-only")
-    if folder.name:
+    if folder.is_single_share:
         kind, one_way = "a single file", f"To sync it one way, run `{download}`, or use --mode send-only."
     else:
         kind, one_way = "a whole group", f"To download everything, run `{download}`."

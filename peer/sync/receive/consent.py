@@ -78,7 +78,7 @@ def check_permission(
 ) -> None:
     """Reject a plan that would change files which the user has not handed over to the group."""
     copy, request, folder = job.copy, job.request, job.folder
-    is_group_download = folder is not None and folder.is_receive_only and not folder.name
+    is_group_download = folder is not None and folder.is_receive_only and folder.is_group_folder
     if request is not None and request.consent is not None:
         paths = map(path_in_share, chain(wanted, rows))
         is_foreign = _is_foreign(job, manifest, plan, rows)

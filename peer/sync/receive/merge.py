@@ -342,7 +342,7 @@ def _needed_files(job: UpdateJob, plan: Plan, trusted: set[bytes]) -> dict[int, 
     needed = {item.number: item.content for item in plan.new_files.values()}
     # Any member can guess a hash, so a file that merely has the right one is served only after a
     # download.
-    adopts_as_is = job.policy is Policy.ADD or (job.folder is not None and bool(job.folder.name))
+    adopts_as_is = job.policy is Policy.ADD or (job.folder is not None and job.folder.is_single_share)
     if not adopts_as_is:
         needed |= {item.number: item.content for item in unchanged_files(plan) if item.content not in trusted}
     return needed

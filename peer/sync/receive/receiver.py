@@ -56,7 +56,7 @@ class Receiver:
     async def update(self, live: LiveCopy, situation: Situation, step: Update) -> None:
         copy, folder, version = live.copy, situation.folder, situation.version((step.era, step.version_id))
         assert folder is not None
-        if not folder.name:
+        if folder.is_group_folder:
             await asyncio.to_thread(require_safe_name, copy, folder)
             # An automatic download must be alone at its path. Otherwise one share could change another.
             self._copies.reject_two_way_folder(copy.path)
@@ -166,7 +166,7 @@ class Receiver:
         copy = job.copy
         folder = job.folder or job.live.synced_folder
         # A `get` may fill the empty directory of a single share, because that affects no other share.
-        if folder is not None and not (job.request and folder.name):
+        if folder is not None and not (job.request and folder.is_single_share):
             return metadata.is_disk_unavailable(copy, folder)
         try:
             if not job.has_begun or copy.staging is None or copy.staging_path.exists():

@@ -236,7 +236,7 @@ class Scanner:
     def _is_watched(self, live: LiveCopy) -> bool:
         folder = live.synced_folder
         # A disk that is mounted in a group folder may be a network disk.
-        if folder is None or (live.local.is_mount_point and not folder.name):
+        if folder is None or (live.local.is_mount_point and folder.is_group_folder):
             return False
         return self._copies.watched_since.get(folder, math.inf) <= live.local.scanned_at
 

@@ -210,7 +210,7 @@ class Watcher:
         for folder in folders:
             # The scanner takes paths relative to a working copy's parent, so the first component (`top`)
             # names the working copy.
-            parent = (parent_of(folder.path) if folder.name else folder.path.rstrip("/")) + "/"
+            parent = (parent_of(folder.path) if folder.is_single_share else folder.path.rstrip("/")) + "/"
             by_top: dict[str, set[str]] = {}
             for path in paths:
                 if path == folder.path or path.startswith(folder.path + "/"):

@@ -159,13 +159,13 @@ class LiveCopy:
     def own_folder(self) -> FolderConfig | None:
         """The synced folder that consists of this working copy alone, if there is one."""
         folder = self._folders.get((self.copy.group, self.copy.path))
-        return folder if folder and folder.name and folder.name == self.copy.synced_as else None
+        return folder if folder and folder.is_single_share and folder.name == self.copy.synced_as else None
 
     @property
     def group_folder(self) -> FolderConfig | None:
         """The group folder that has this working copy as an entry, if there is one."""
         folder = self._folders.get((self.copy.group, parent_of(self.copy.path) or "/"))
-        if folder is None or folder.name or self.copy.has_own_name or self.own_folder:
+        if folder is None or folder.is_single_share or self.copy.has_own_name or self.own_folder:
             return None
         return folder
 
@@ -177,7 +177,7 @@ class LiveCopy:
     def is_nested_in(self, folder: FolderConfig) -> bool:
         """Whether this is an entry of a group folder that its own synced folder now updates."""
         own = self.own_folder
-        is_entry = not folder.name and str(self.copy.parent) == folder.path
+        is_entry = folder.is_group_folder and str(self.copy.parent) == folder.path
         return is_entry and own is not None and own.receives and own.group == folder.group
 
     @property
@@ -273,8 +273,10 @@ class WorkingCopies:
         """Return the working copies whose next step may depend on which share has this name."""
         found = list(self._by_key.get((group.name, name), ()))
         for folder in self.folders.values():
-            if folder.group == group and folder.name in ("", name):
-                found += self.at(folder.path if folder.name else f"{folder.path.rstrip('/')}/{name}")
+            if folder.group == group and (folder.is_group_folder or folder.name == name):
+                found += self.at(
+                    folder.path if folder.is_single_share else f"{folder.path.rstrip('/')}/{name}"
+                )
         return found
 
     def within(self, path: str) -> list[LiveCopy]:

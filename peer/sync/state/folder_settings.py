@@ -111,14 +111,14 @@ def copy_nested(database: StateDatabase, user: str, folder: FolderConfig, path: 
 
 def for_copy(database: StateDatabase, copy: WorkingCopy, folder: FolderConfig | None) -> FolderConfig:
     """Return a working copy's own settings. If its synced `folder` is a group folder, that one's apply too."""
-    if folder is not None and folder.name:
+    if folder is not None and folder.is_single_share:
         return folder
     # What a one-way folder elsewhere chose not to download says nothing about the files here.
     records = [
         record
         for record in database.copy_settings(copy)
         if not record.receives
-        or (record.name and record.path == copy.path)
+        or (record.is_single_share and record.path == copy.path)
         or (folder is None and (record.publishes or may_overlap(record.path, copy.path)))
     ]
     settings = _resolve(FolderConfig(group=copy.group, name=copy.name, path=copy.path), records)
@@ -131,7 +131,7 @@ def for_copy(database: StateDatabase, copy: WorkingCopy, folder: FolderConfig | 
 def save_for_copy(database: StateDatabase, copy: WorkingCopy, settings: FolderConfig) -> None:
     """Save the settings of `share`. They replace those that they have inherited from paths that are gone."""
     with database.transaction():
-        records = [record for record in database.copy_settings(copy) if record.name]
+        records = [record for record in database.copy_settings(copy) if record.is_single_share]
         for record in records:
             if record.state == "shared" and not os.path.lexists(record.path):
                 database.delete_folder(copy.user, record)
@@ -188,7 +188,7 @@ def _may_have_files_of(new: FolderConfig, earlier: FolderConfig) -> bool:
         )
         if is_elsewhere or not has_content(new.path):
             return False
-    names = [new.name] if new.name else [entry.name for entry in Path(new.path).glob("*")]
+    names = [new.name] if new.is_single_share else [entry.name for entry in Path(new.path).glob("*")]
     return may_overlap(new.path, earlier.path) or not {earlier.name, *earlier.share_names}.isdisjoint(names)
 
 
@@ -199,7 +199,7 @@ def _translated(patterns: Iterable[str], old: FolderConfig, new: FolderConfig) -
     other direction, "/diary" becomes "/docs/diary". A pattern without an inner slash, such as "*.iso", never changes.
     """
     old_root, new_root = Path(old.path).parts, Path(new.path).parts
-    is_in_group_folder = not old.name and new_root[:-1] == old_root
+    is_in_group_folder = old.is_group_folder and new_root[:-1] == old_root
     is_renamed = is_in_group_folder and new.name in old.share_names and new_root[-1] not in old.share_names
     if is_renamed or not may_overlap(old.path, new.path):
         # The files may have moved, and a group folder has each share under its name.

@@ -27,7 +27,9 @@ def choose_place(path: Path, folder: FolderConfig | None) -> MetadataPlace:
     if path.is_dir() and not path.is_symlink() and (prefers_inside(folder) or not _can_use_parent(path)):
         return "inside"
     return (
-        "parent" if folder is not None and (folder.undoes_local_changes or not folder.name) else "on-demand"
+        "parent"
+        if folder is not None and (folder.undoes_local_changes or folder.is_group_folder)
+        else "on-demand"
     )
 
 
@@ -36,7 +38,7 @@ def prefers_inside(folder: FolderConfig | None) -> bool:
 
     A web server may serve a mirror, and a send-only folder may be a read-only directory or the output of a build.
     """
-    return folder is not None and bool(folder.name) and folder.merges
+    return folder is not None and folder.is_single_share and folder.merges
 
 
 def _can_use_parent(path: Path) -> bool:
@@ -72,7 +74,7 @@ def prepare(live: LiveCopy, folder: FolderConfig | None) -> None:
 def mirror_marker(folder: FolderConfig) -> Path:
     """Return the path of the file that marks a directory as a mirror, whose contents may be replaced."""
     path = Path(folder.path)
-    if folder.name and choose_place(path, None) != "inside":
+    if folder.is_single_share and choose_place(path, None) != "inside":
         digest = hashlib.sha256(os.fsencode(path.name)).hexdigest()  # The name itself may be too long.
         return path.parent / METADATA_FOLDER / f"mirror-of-{folder.group.name}-in-{digest}"
     return path / METADATA_FOLDER / f"mirror-of-{folder.group.name}"
@@ -81,7 +83,7 @@ def mirror_marker(folder: FolderConfig) -> Path:
 def is_disk_unavailable(copy: WorkingCopy, folder: FolderConfig) -> bool:
     """Whether the disk of a synced working copy seems to be unmounted. An empty mount point must not be filled."""
     try:
-        if not folder.name:
+        if folder.is_group_folder:
             return not (copy.parent / METADATA_FOLDER).is_dir()
         if has_content(copy.path):  # The metadata directory counts, and `rm -r folder/*` spares it.
             return False

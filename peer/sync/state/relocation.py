@@ -31,7 +31,7 @@ from trimaran.system.entries import remove_tree
 
 
 def marker_path(copy: WorkingCopy, folder: FolderConfig) -> Path:
-    return Path(copy.path if folder.name else copy.parent, METADATA_FOLDER, f"base-{copy.id}")
+    return Path(copy.path if folder.is_single_share else copy.parent, METADATA_FOLDER, f"base-{copy.id}")
 
 
 def check_marker(index: Index, live: LiveCopy) -> bool:
@@ -95,7 +95,7 @@ def is_same_folder(index: Index, copies: Iterable[WorkingCopy], folder: FolderCo
     """Whether `path` is a synced folder that is gone. Without a marker, all of its files must be unchanged."""
     moved = [transitions.move_with_folder(copy, folder.path, path) for copy in copies if copy.base]
     if not moved:
-        return Path(path, METADATA_FOLDER).is_dir() and not folder.name
+        return Path(path, METADATA_FOLDER).is_dir() and folder.is_group_folder
     if folder.receives and any(marker_path(copy, folder).exists() for copy in moved):
         return True
     has_files = any(copy.base and copy.base.size_bytes and index.has_rows(copy) for copy in moved)

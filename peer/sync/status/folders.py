@@ -78,7 +78,7 @@ class FolderReports:
         view, members = self._agent.views.get(folder.group), self._copies.in_folder(folder)
         for live in members:
             head, status = live.head, self._reconciler.status(live)
-            if folder.name and not (folder.publishes and live.copy.share_id):
+            if folder.is_single_share and not (folder.publishes and live.copy.share_id):
                 # The working copy is about to be bound to the share with this name, which must not count as
                 # unwanted.
                 head = view.by_name(folder.name) or head
@@ -88,7 +88,7 @@ class FolderReports:
             )
             has_arrived = has_head and is_present and live.download is None
             yield FolderShare(live.name, head, live, status, has_arrived)
-        if view.is_loaded and not folder.name:
+        if view.is_loaded and folder.is_group_folder:
             for share_id in view.shares.keys() - {live.copy.share_id for live in members}:
                 head = view.shares[share_id]
                 if any(live.is_nested_in(folder) for live in self._copies.for_share(folder.group, share_id)):
@@ -155,12 +155,12 @@ class FolderReports:
                     )
                 if live.copy.id in self._hooks.running:
                     report = replace(report, command_runs_for=live.copy.name)
-                if folder.name:
+                if folder.is_single_share:
                     report = replace(report, name=name, reason_code=status.code, reason=status.message)
             is_intentional = status.state is SyncState.SKIPPED
             # A group folder is up to date without the shares that the user has left out, but a single share is
             # not.
-            if folder.name or not is_intentional:
+            if folder.is_single_share or not is_intentional:
                 states.add(_effect_on_folder(status, report))
             if head is None and is_intentional:
                 continue
@@ -243,7 +243,7 @@ class FolderReports:
 
     def _unshared_entries(self, folder: FolderConfig, entries: list[Path]) -> Iterator[str]:
         """Yield the user's own entries in a group folder, which never publishes them."""
-        if folder.name or folder.undoes_local_changes:
+        if folder.is_single_share or folder.undoes_local_changes:
             return
         selector = Selector(folder.selection)
         for entry in entries:
@@ -281,7 +281,7 @@ class FolderReports:
 def _effect_on_folder(status: Status, report: SyncFolder) -> SyncState:
     """Return the state that a share gives its folder. A folder is blocked only if nothing in it syncs."""
     path_codes = ("local-changes", *(conflict.code for conflict in report.conflicts))
-    if status.state is SyncState.BLOCKED and (not report.name or status.code in path_codes):
+    if status.state is SyncState.BLOCKED and (report.is_group_folder or status.code in path_codes):
         return SyncState.PARTIAL
     return status.state
 
@@ -296,7 +296,9 @@ def saved_folder_reports(database: StateDatabase, user: str, reason: str) -> lis
     reports = []
     for folder in database.folders(user):
         paths = (
-            copy.path if folder.name else str(copy.parent) for copy in copies if copy.group == folder.group
+            copy.path if folder.is_single_share else str(copy.parent)
+            for copy in copies
+            if copy.group == folder.group
         )
         present = sum(path == folder.path for path in paths)
         reports.append(replace(_empty_report(folder), present=present, reason=reason))
@@ -317,7 +319,7 @@ def _top_level_entries(folder: FolderConfig) -> list[Path]:
     """Return the entries of the directory that has a folder's working copies, if it is readable. Blocks."""
     path = Path(folder.path)
     try:
-        return list((path.parent if folder.name else path).iterdir())
+        return list((path.parent if folder.is_single_share else path).iterdir())
     except OSError:
         return []
 
@@ -326,7 +328,7 @@ def _top_level_conflicts(folder: FolderConfig, entries: list[Path]) -> Iterator[
     """Yield the conflict copies of whole shares, which lie next to them."""
     for entry in entries:
         original = conflict_original_path(entry.name)
-        if original and (not folder.name or original == base_name(folder.path)):
+        if original and (folder.is_group_folder or original == base_name(folder.path)):
             yield _conflict_copy(entry, original)
 
 
@@ -350,7 +352,7 @@ def _unavailable_reason(folder: FolderConfig) -> str:
             f"{folder.link} now leads to {target}, which is not published yet; if this lasts, run `{retry}`"
         )
     try:
-        if not folder.name:
+        if folder.is_group_folder:
             Path(folder.path, METADATA_FOLDER).stat()
     except OSError as error:
         return (

@@ -62,7 +62,7 @@ class TopLevel:
         def has_member(candidates: Iterable[LiveCopy]) -> bool:
             return any(live.synced_folder == folder or live.is_nested_in(folder) for live in candidates)
 
-        if folder.name:
+        if folder.is_single_share:
             if not has_member(copies.at(folder.path)):
                 live = copies.create(folder.group, folder.name, Path(folder.path))
                 live.apply(transitions.join_folder, folder.name)
@@ -77,7 +77,7 @@ class TopLevel:
     async def scan(self, folder: FolderConfig) -> None:
         """Check that a group folder is available."""
         copies = self._copies
-        if folder.name:
+        if folder.is_single_share:
             return
         async with self.lock(folder.path):
             try:
