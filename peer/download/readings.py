@@ -214,7 +214,7 @@ class Readings:
         (group, manifest_id), views = key, self._agent.views
         head = views.get(group).by_name(entry.name)
         if head is not None and head.manifest_id == manifest_id:
-            return head.file_id, head.name
+            return head.share_id, head.name
         try:
             response = await self._agent.fail_fast(
                 self._agent.client.list_versions(group.name, entry.name, file_id=entry.file_id)
@@ -229,7 +229,7 @@ class Readings:
         views.apply(group, head)
         if all(version.manifest_id != manifest_id for version in response.versions):
             raise errors.version_gone(group.name, entry.name)
-        return head.file_id, head.name
+        return head.share_id, head.name
 
     async def _chunks(self, key: SwarmKey, reading: Reading, number: int, name: str) -> ChunkList:
         """Return the chunk list of the file at index `number` of the manifest, and fetch it if necessary."""

@@ -120,7 +120,7 @@ class ReplicaDownloads:
         self._quota_lock = asyncio.Lock()
 
     def jobs_for_share(self, share_id: int) -> list[Job]:
-        return [job for job in self.jobs.values() if job.version.file_id == share_id]
+        return [job for job in self.jobs.values() if job.version.share_id == share_id]
 
     # --- Planning ---
 
@@ -156,7 +156,7 @@ class ReplicaDownloads:
                 self.backlog[version.shared_by].add(version.name)
                 continue
             # Most files of a known share may be here already. Its job finds out whether the rest fits.
-            is_new = head.file_id not in self._inventory.shares and not self.jobs_for_share(head.file_id)
+            is_new = head.share_id not in self._inventory.shares and not self.jobs_for_share(head.share_id)
             needed_bytes = disk_bytes(version.size_bytes) if is_new else 0
             if (problem := await self._why_too_large(version, needed_bytes)) is not None:
                 self.too_large[version.name] = problem
@@ -178,13 +178,13 @@ class ReplicaDownloads:
     def _lane(self, version: t.FileView, kind: str) -> Path:
         """Return the staging directory of one of the author's lanes, and protect it from cleanup."""
         digest = blake3_digest(f"{version.shared_by}/{kind}".encode())
-        path = self._inventory.folder / staging_name(f"{version.file_id:016x}{digest.hex()}")
+        path = self._inventory.folder / staging_name(f"{version.share_id:016x}{digest.hex()}")
         self._resumable.add(path)
         return path
 
     def last_failure(self, version: t.FileView) -> Failure | None:
         """Return the last failure of a version, unless a rename may have caused it."""
-        failure = self.failures.get(version.file_id, {}).get(version.manifest_id)
+        failure = self.failures.get(version.share_id, {}).get(version.manifest_id)
         return failure if failure is not None and failure.name == version.name else None
 
     def _is_due(self, version: t.FileView) -> bool:
@@ -199,7 +199,7 @@ class ReplicaDownloads:
         # Several peers together may have a version that none of them has whole.
         has_peers = version.seeders + version.leechers > 0
         return has_peers and all(
-            job.version.manifest_id != version.manifest_id for job in self.jobs_for_share(version.file_id)
+            job.version.manifest_id != version.manifest_id for job in self.jobs_for_share(version.share_id)
         )
 
     async def _why_too_large(self, version: t.FileView, needed_bytes: int) -> Problem | None:
@@ -312,14 +312,14 @@ class ReplicaDownloads:
         finally:
             # The version may be withdrawn later, so its staged files are reused only while its job runs.
             self._store.stagings.pop(str(job.staging_path), None)
-        failures = self.failures.setdefault(version.file_id, {})
+        failures = self.failures.setdefault(version.share_id, {})
         if problem is None:
             failures.pop(version.manifest_id, None)
         else:
             delay_seconds = self.retry_seconds * (1 if version.seeders else NO_SEEDER_RETRY_FACTOR)
             failures[version.manifest_id] = Failure(version.name, problem, time.monotonic() + delay_seconds)
         self._remove(job)
-        share = self._inventory.shares.get(version.file_id)
+        share = self._inventory.shares.get(version.share_id)
         self._inventory.on_change(share.record.name if share else version.name)
 
     async def _download(self, job: Job, response: t.AssignmentsResponse) -> None:
@@ -336,7 +336,7 @@ class ReplicaDownloads:
             ) as job.download,
             job.download.manifest_in_turn() as manifest,
         ):
-            directory = ShareDirectory(inventory.folder, version.file_id)
+            directory = ShareDirectory(inventory.folder, version.share_id)
             await self._reserve_metadata(job, await asyncio.to_thread(directory.unsaved_bytes, manifest))
             share = await inventory.add_version(version, manifest, job.head, response)
             plain_bytes = await asyncio.to_thread(plain_files.overhead_bytes, manifest)
@@ -375,7 +375,7 @@ class ReplicaDownloads:
         job.fetching = {}
         while True:
             taken = self._synced_files(job, sizes, started_at)
-            for other in self.jobs_for_share(job.version.file_id):
+            for other in self.jobs_for_share(job.version.share_id):
                 if not other.is_stalled:
                     taken |= _worth_waiting_for(other.fetching.keys(), sizes, started_at)
             if len(taken) < len(sizes):
@@ -411,7 +411,7 @@ class ReplicaDownloads:
                 continue
             if other.version.manifest_id == job.version.manifest_id:
                 return set(sizes)  # Only one download at a time can fetch from a swarm.
-            if other.version.file_id == job.version.file_id:
+            if other.version.share_id == job.version.share_id:
                 found |= _worth_waiting_for(other.wanted_hashes, sizes, started_at)
         return found
 

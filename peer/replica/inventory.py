@@ -179,14 +179,14 @@ class Inventory:
 
         Call this before adding the version's objects, so that every object belongs to a recorded version.
         """
-        if (share := self.shares.get(listed.file_id)) is None:
+        if (share := self.shares.get(listed.share_id)) is None:
             record = ShareRecord(
-                share_id=listed.file_id,
+                share_id=listed.share_id,
                 name=listed.name,
                 withdrawn_revision=head.withdrawn_revision,
                 scrubbed_at=time.time(),
             )
-            share = self.shares[listed.file_id] = StoredShare(self.folder, record)
+            share = self.shares[listed.share_id] = StoredShare(self.folder, record)
         await self.on_disk(share.directory.save_manifest, manifest)
         _record_version(share.record, listed, response.era, response.revision)
         await self.on_disk(share.save)

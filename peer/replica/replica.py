@@ -288,7 +288,7 @@ class Replica:
         # Search for orphans only once per era, because the search may send a request for every share.
         if removed.era != self._checked_era:
             heads = (await self._agent.client.list_files(group)).files
-            await self.inventory.find_orphans({head.file_id: head for head in heads}, removed)
+            await self.inventory.find_orphans({head.share_id: head for head in heads}, removed)
             self._checked_era = removed.era
         if own is None:
             add_again = command_line("replica add", group, self.inventory.folder)
@@ -305,9 +305,9 @@ class Replica:
         # In this order, a share that is restored between the two requests is not missing from both lists.
         removed = await self._agent.client.list_removed(self._group_name)
         heads = (await self._agent.client.list_files(self._group_name)).files
-        listed_ids = {head.file_id for head in heads}
+        listed_ids = {head.share_id for head in heads}
         await downloads.cancel(
-            [job for job in downloads.jobs.values() if job.version.file_id not in listed_ids]
+            [job for job in downloads.jobs.values() if job.version.share_id not in listed_ids]
         )
         unlisted = [share for share in inventory.shares.values() if share.id not in listed_ids]
         await inventory.reconcile_unlisted(unlisted, removed)
@@ -370,11 +370,11 @@ class Replica:
         name, head = assignment.name, assignment.versions[-1]
         # Swarms are addressed by name, so a download also ends when its share is renamed.
         listed = {(version.name, version.version_id) for version in assignment.versions}
-        jobs = downloads.jobs_for_share(head.file_id)
+        jobs = downloads.jobs_for_share(head.share_id)
         await downloads.cancel(
             [job for job in jobs if (job.version.name, job.version.version_id) not in listed]
         )
-        share = inventory.shares.get(head.file_id)
+        share = inventory.shares.get(head.share_id)
         local = LocalShareState() if share is None else await inventory.reconcile(share, assignment, response)
         for version in assignment.versions:
             is_replicated = version.manifest_id in local.whole or version.version in assignment.covered
@@ -388,11 +388,11 @@ class Replica:
                     self.request_full_round()
             failure = downloads.last_failure(version)
             if not version.seeders or (failure is not None and failure.problem.code in _NO_SOURCE_CODES):
-                self._awaited.setdefault(version.manifest_id, {})[head.file_id] = name
+                self._awaited.setdefault(version.manifest_id, {})[head.share_id] = name
 
         decision = next_replica_action(assignment, local)
         if decision is not EvictionStep.DELETE:
-            inventory.over_replicated_since.pop(head.file_id, None)
+            inventory.over_replicated_since.pop(head.share_id, None)
         if isinstance(decision, StoreVersions):
             jobs = await downloads.plan(head, decision.first, decision.missing)
             actions.jobs += jobs
@@ -419,7 +419,7 @@ class Replica:
             else:
                 await self.downloads.cancel([job])
         for assignment in response.assignments:
-            share = self.inventory.shares.get(assignment.versions[-1].file_id)
+            share = self.inventory.shares.get(assignment.versions[-1].share_id)
             if assignment.name in granted.released and share is not None:
                 await self.downloads.cancel(self.downloads.jobs_for_share(share.id))
                 await self.inventory.release(share)

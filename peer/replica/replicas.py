@@ -263,7 +263,7 @@ class Replicas:
         async with replica.lock:
             with translated_errors():
                 head = await self._agent.views.refresh(inventory.group, name)
-            if head is not None and head.file_id != share.id:
+            if head is not None and head.share_id != share.id:
                 raise ConflictError(
                     f"Another share has the name {label} now. Nothing was restored.",
                     code="conflict",
@@ -289,8 +289,8 @@ class Replicas:
                     parent_id=head.version_id if head else 0,
                     message=f"restored from a replica; it was version {version.number}",
                 )
-                if head.file_id != share.id:
-                    share = await inventory.reassign(share, head.file_id)
+                if head.share_id != share.id:
+                    share = await inventory.reassign(share, head.share_id)
         if published is None:
             raise IntegrityError(
                 f"This replica has only parts of the orphaned versions of {label}. Nothing was restored.",

@@ -49,7 +49,7 @@ class OfferedManifest(Struct, kw_only=True, eq=False):
 
     @property
     def share_id(self) -> int:
-        return self.newest.file_id
+        return self.newest.share_id
 
     @property
     def manifest_id(self) -> str:

@@ -136,7 +136,7 @@ class Offers:
 
     def pieces_after_offer(self, group: GroupKey, version: t.FileView) -> int:
         """Return the total piece count that `offer` would bring the publisher to, or 0 if it would add no row."""
-        if version.manifest_id in self._by_share.get(group, {}).get(version.file_id, ()):
+        if version.manifest_id in self._by_share.get(group, {}).get(version.share_id, ()):
             return 0
         return self._pieces[group, version.shared_by] + version.pieces
 
@@ -173,7 +173,7 @@ class Offers:
         again. If the caller has just saved the rows of all its files, `has_all_files` leaves that lookup to the
         background. Raises `OSError` if the disk is full.
         """
-        view, share_id = self._views.get(group), version.file_id
+        view, share_id = self._views.get(group), version.share_id
         if self.is_offered((group, manifest.id)):
             # The earlier version with this manifest may have been withdrawn, and this one must not take its
             # place.
@@ -207,10 +207,10 @@ class Offers:
     async def relist(self, group: GroupKey, version: t.FileView, file_hashes: Collection[bytes]) -> None:
         """Serve `WITHDRAWN` files of an offered version again. Raises OSError if the disk is full."""
         # A withdrawal of this version takes the same lock, so it either prevents this write or undoes it.
-        async with self._lock(("write", group, version.file_id)):
+        async with self._lock(("write", group, version.share_id)):
             if self.is_offered((group, version.manifest_id)):
                 await finish_in_thread(
-                    self._store.index.set_scope, group, version.file_id, file_hashes, ContentScope.GROUP
+                    self._store.index.set_scope, group, version.share_id, file_hashes, ContentScope.GROUP
                 )
 
     def mark_files_if_unlisted(self, group: GroupKey, version: t.FileView) -> None:
@@ -218,12 +218,12 @@ class Offers:
 
         Unlike the other methods, this blocks, and runs in the transaction that writes those rows.
         """
-        rows = self._of_share(group, version.file_id)
+        rows = self._of_share(group, version.share_id)
         offered = [other for row in rows if row.state is not OfferState.REMOVED for other in row.versions]
         if not have_common_version(offered, [version]):
             older = [other.manifest_id for other in offered if other.version_id < version.version_id]
             lost = hashes_only_in(self._store, [version.manifest_id], older)
-            self._store.index.set_scope(group, version.file_id, lost, ContentScope.WITHDRAWN)
+            self._store.index.set_scope(group, version.share_id, lost, ContentScope.WITHDRAWN)
 
     async def refresh(self, group: GroupKey, share_id: int, *, is_thorough: bool = False) -> None:
         """Measure the versions of a share again, after its local content or `is_replicated` has changed.

@@ -130,7 +130,7 @@ class CacheBuilder:
             group=self._version.group,
             group_id=self._group_id,
             name=self._version.name,
-            share_id=self._version.file_id,
+            share_id=self._version.share_id,
             version=self._version.version,
             version_id=self._version.version_id,
             manifest_id=self._manifest.id,

@@ -95,7 +95,7 @@ class Binder:
             )
         elif base is not None and _continues(other, base):
             await self._copies.recover_rows(live)
-            await self._commit(live, {}, partial(transitions.continue_lost_share, share_id=other.file_id))
+            await self._commit(live, {}, partial(transitions.continue_lost_share, share_id=other.share_id))
         else:
             await self._copies.recover_rows(live)
             await asyncio.to_thread(reject_withdrawn_files, index, copy)
@@ -153,7 +153,7 @@ class Binder:
             else:
                 live.apply(bind)
         await self._copies.release(copy.group, previous_share_id)
-        await self._offers.refresh(copy.group, head.file_id)
+        await self._offers.refresh(copy.group, head.share_id)
 
 
 def _continues(share: t.FileView, lost: t.FileView) -> bool:

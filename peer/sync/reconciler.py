@@ -294,7 +294,7 @@ class Reconciler:
         """Load the history that the planner may be waiting for."""
         head = live.head or live.view.by_name(live.copy.name)
         if head is not None and live.is_saved:
-            self._agent.views.track(live.copy.group, head.file_id)
+            self._agent.views.track(live.copy.group, head.share_id)
 
     def _wake_after(self, live: LiveCopy, seconds: float) -> None:
         """Plan a working copy again after a delay, plus a millisecond so that its backoff has expired."""

@@ -1,6 +1,6 @@
 """This peer's copy of the trackers' shares and version histories, like the cache of a Kubernetes informer.
 
-A share is identified by its `file_id`. Share ids and version ids are revisions.
+A share is identified by its `share_id`. Share ids and version ids are revisions.
 
 `GroupWatch` feeds in the listings and events, and code that reads or writes a share feeds in the response. Every
 change carries a revision, so the order of arrival does not matter. The rest of the peer subscribes to the views and
@@ -105,7 +105,7 @@ class GroupView:
     def replace_all(self, heads: Iterable[t.FileView], revision: int) -> None:
         """Replace the shares with a listing at `revision`, except those that have changed since."""
         self._ahead = {share_id: ahead for share_id, ahead in self._ahead.items() if ahead > revision}
-        listed = {head.file_id: head for head in heads}
+        listed = {head.share_id: head for head in heads}
         for share_id in [*(self.shares.keys() - listed.keys()), *listed]:
             if share_id not in self._ahead:
                 self._set_head(share_id, listed.get(share_id))
@@ -135,7 +135,7 @@ class GroupView:
         # A response can give a name to one share before an event takes the name from another.
         other = self.by_name(head.name)
         if other is None or other.modified_revision <= head.modified_revision:
-            self._ids_by_name[head.name] = head.file_id
+            self._ids_by_name[head.name] = head.share_id
 
 
 VersionKey: TypeAlias = tuple[int, int]  # An era and a version id.
@@ -253,7 +253,7 @@ class GroupViews:
 
     def apply(self, key: GroupKey, head: t.FileView) -> None:
         """Apply the head of a share from a response. Never pass an earlier version."""
-        self.apply_change(key, ShareChange(head.file_id, head.modified_revision, head))
+        self.apply_change(key, ShareChange(head.share_id, head.modified_revision, head))
 
     def timeline(self, key: GroupKey) -> int:
         """Return the timeline for the next version in a group, as `next_lineage` takes it.
@@ -282,13 +282,13 @@ class GroupViews:
                 raise
         view = self.get(key)
         before = view.by_name(name)
-        if before is not None and (head is None or head.file_id != before.file_id):
+        if before is not None and (head is None or head.share_id != before.share_id):
             # The share that had the name was removed or renamed.
             change, _ = await self._read_by_id(before)
             self.apply_change(key, change)
         if head is not None:
             self.apply(key, head)
-            await self.wait_for_histories(key, [head.file_id])
+            await self.wait_for_histories(key, [head.share_id])
         return head
 
     async def wait_for_histories(self, key: GroupKey, share_ids: Iterable[int] | None = None) -> None:
@@ -428,13 +428,13 @@ class GroupViews:
     async def _read_by_id(self, known: t.FileView) -> tuple[ShareChange, list[t.FileView]]:
         """Return the current state and the history of a share, whatever its name is now. Raises `TrackerError`."""
         try:
-            response = await self._client.list_versions(known.group, known.name, file_id=known.file_id)
+            response = await self._client.list_versions(known.group, known.name, file_id=known.share_id)
         except ApiProblem as error:
             if error.code != "not-found":
                 raise
-            return ShareChange(known.file_id, error.problem.revision, None), []
+            return ShareChange(known.share_id, error.problem.revision, None), []
         head = response.versions[-1]
-        return ShareChange(known.file_id, head.modified_revision, head), response.versions
+        return ShareChange(known.share_id, head.modified_revision, head), response.versions
 
     # --- persistence ----------------------------------------------------------------------------
 

@@ -100,7 +100,7 @@ async def _download(
             await finish_in_thread(builder.finish, staging)
     finally:
         engine.store.stagings.pop(str(staging), None)
-        await engine.offers.refresh(key, version.file_id, is_thorough=True)
+        await engine.offers.refresh(key, version.share_id, is_thorough=True)
     await _evict(host, cache)
 
 
@@ -128,7 +128,7 @@ async def _still_listed(host: Host, version: t.FileView, cached: list[StoredVers
             listed.append(other)
             await asyncio.to_thread(cache.set_withdrawn, other.directory, is_withdrawn=False)
         elif (
-            other.record.share_id != version.file_id
+            other.record.share_id != version.share_id
             or other.record.version_id < history[-1].withdrawn_revision
         ):
             await asyncio.to_thread(cache.set_withdrawn, other.directory, is_withdrawn=True)

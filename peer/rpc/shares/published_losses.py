@@ -53,7 +53,7 @@ async def _restore(host: Host, live: LiveCopy) -> None:
     edited = set(map(path_in_share, live.local.observation.changes))
     losses = {path: loss for path, loss in recorded.items() if path not in edited}
     # If another share has taken the name, none of its files is this device's loss.
-    is_same_share = history[-1].file_id == live.copy.share_id
+    is_same_share = history[-1].share_id == live.copy.share_id
     sources = await asyncio.to_thread(
         _find_sources, engine.store, history, head, losses if is_same_share else {}
     )

@@ -209,7 +209,7 @@ async def _update_send_only_folders(host: Host, head: t.FileView) -> r.RestoredF
     warnings = []
     for live in engine.sync.copies.by_name(head.group, head.name):
         copy, folder = live.copy, live.synced_folder
-        if folder is None or folder.receives or copy.share_id != head.file_id:
+        if folder is None or folder.receives or copy.share_id != head.share_id:
             continue
         await engine.sync.scanner.scan(live)
         changes = sorted(repr(path_in_share(path) or path) for path in live.local.observation.modified)
@@ -445,7 +445,7 @@ async def _collect(engine: Engine, version: t.FileView, only: Container[bytes] |
     """
     await engine.agent.ensure_token(version.group)
     key, folder = engine.agent.credentials.require_group(version.group), engine.home.restored
-    origin = Origin(key, version.file_id, version.name, folder, version.version)
+    origin = Origin(key, version.share_id, version.name, folder, version.version)
     staging_path = folder / temporary_name()
 
     def missing_files(manifest: Manifest) -> dict[int, bytes]:

@@ -240,7 +240,7 @@ class Gets:
         copies.reject_replica(target)
 
         siblings = [
-            live for live in copies.for_share(group, version.file_id) if live.copy.parent == target.parent
+            live for live in copies.for_share(group, version.share_id) if live.copy.parent == target.parent
         ]
         is_renamed = target.name == version.name and all(live.copy.top != target.name for live in siblings)
         # A rename would give the files an unsafe name without the confirmation that a download asks for.
@@ -257,7 +257,7 @@ class Gets:
                     break
         at_target = [live for live in copies.at(str(target)) if live.copy.group == group]
         for live in at_target:
-            if live.copy.share_id == version.file_id:
+            if live.copy.share_id == version.share_id:
                 return live
         for live in at_target:
             # Reuse a working copy whose share no longer exists, if the new share has the same name.

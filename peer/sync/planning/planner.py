@@ -139,7 +139,7 @@ def _candidates(situation: Situation) -> Candidates:
     successor = _successor(situation)
     rejection = _why_not_followed(situation, successor) if successor is not None else None
     if successor is not None and rejection is None:
-        yield Rebind(successor.file_id)
+        yield Rebind(successor.share_id)
         return
     candidates = _sync(situation, situation.folder) if situation.folder else iter([idle_status(situation)])
     # Before settling on a final status, delete a staging folder that no download is going to use.
@@ -191,7 +191,7 @@ def _resolve_pending(situation: Situation, pending: PendingPublish) -> Step | St
         return Confirm(None) if pending.parent_id else Resend()
     if head.version_id == pending.parent_id:
         return Resend()
-    history = view.history(head.file_id)
+    history = view.history(head.share_id)
     for version in history or [head]:
         if (version.parent_id, version.manifest_id) == (pending.parent_id, pending.manifest_id):
             return Confirm(version)
@@ -241,7 +241,7 @@ def _successor(situation: Situation) -> t.FileView | None:
     copy, folder = situation.copy, situation.folder
     follows_name = folder is not None and folder.is_single_share and not folder.publishes
     other = situation.view.by_name(folder.name if folder and follows_name else copy.name)
-    if other is None or other.file_id == copy.share_id:
+    if other is None or other.share_id == copy.share_id:
         return None
     # A server that syncs one name deploys the share that has that name, subject to `_why_not_followed`.
     if follows_name:
@@ -335,7 +335,7 @@ def _without_share(situation: Situation, folder: FolderConfig) -> Candidates:
         rejection = _why_not_followed(situation, successor) if successor is not None else None
         yield rejection or Recreate()
     elif other is not None and not is_rollback(situation, other):
-        yield SetAside(other.file_id)
+        yield SetAside(other.share_id)
     elif not copy.is_removed:
         yield Status(SyncState.BLOCKED, "ahead", "the trackers have lost this share, which is kept here")
     else:
@@ -349,4 +349,4 @@ def _follow_rename(situation: Situation, head: t.FileView) -> Candidates:
     failure = situation.failures.get(Move)
     other = situation.view.by_name(situation.copy.top)
     if other is not None and failure is not None and failure.status and failure.status.code == "name-in-use":
-        yield SetAside(other.file_id)
+        yield SetAside(other.share_id)

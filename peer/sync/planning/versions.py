@@ -37,7 +37,7 @@ def fate_of(situation: Situation, version: t.FileView) -> Fate:
     if situation.is_listed(version):
         return Fate.LISTED
     # Only lost versions stay offered without being listed. With another share id, the whole share was lost.
-    if version_key(version) in situation.offered or version.file_id != situation.copy.share_id:
+    if version_key(version) in situation.offered or version.share_id != situation.copy.share_id:
         return Fate.LOST
     return Fate.PRUNED_OR_WITHDRAWN if _has_withdrawal_since(situation, version) else Fate.PRUNED
 
@@ -134,7 +134,7 @@ def is_rollback(situation: Situation, head: t.FileView) -> bool:
 
     A withdrawal is deliberate, and so is a version that a member has published by hand since the base.
     """
-    copy, history = situation.copy, situation.view.history(head.file_id) or [head]
+    copy, history = situation.copy, situation.view.history(head.share_id) or [head]
     if copy.base is None or copy.is_removed or head.includes(copy.base):
         return False
     if fate_of(situation, copy.base) is Fate.PRUNED_OR_WITHDRAWN:

@@ -99,7 +99,7 @@ class ReplaceGuard:
 
         Without a base, the files may be of any age, so every such version counts. Raises `TrimaranError`.
         """
-        base = copy.base if copy.share_id == head.file_id else None
+        base = copy.base if copy.share_id == head.share_id else None
         if base is not None and base.manifest_id == head.manifest_id:
             return []
         with translated_errors():
@@ -147,14 +147,14 @@ class ReplaceGuard:
         """
         if is_key_user(self._agent.user):
             return True
-        known = (head, *self._offers.offered_versions(copy.group, head.file_id))
+        known = (head, *self._offers.offered_versions(copy.group, head.share_id))
         return {version.version_id for version in unseen}.isdisjoint(version.version_id for version in known)
 
     def _would_undo(self, live: LiveCopy, head: t.FileView) -> bool:
         """Whether a working copy lacks a part of the head that the user did not share from this device."""
         copy, base = live.copy, live.copy.base
-        siblings = self._copies.for_share(copy.group, head.file_id)
-        if base is None or copy.share_id != head.file_id:
+        siblings = self._copies.for_share(copy.group, head.share_id)
+        if base is None or copy.share_id != head.share_id:
             # The files have no known base. They are stale if the share has changed since this device last had it.
             has_head = any(
                 other.copy.base and other.copy.base.manifest_id == head.manifest_id for other in siblings

@@ -138,14 +138,14 @@ class VersionSender:
             await self._offers.offer(copy.group, version, manifest)
             async with self._copies.rebinding(live):
                 await asyncio.to_thread(save)
-            if previous_share_id != version.file_id:
+            if previous_share_id != version.share_id:
                 await self._copies.release(copy.group, previous_share_id)
             # A new working copy has only these rows. They are unverified if the response to its publish was lost.
             is_new = is_whole and not previous_share_id
             if is_new and await asyncio.to_thread(all, map(_is_unchanged, updates.values())):
                 await self._offers.offer(copy.group, version, manifest, has_all_files=True)
             else:
-                await self._offers.refresh(copy.group, version.file_id)
+                await self._offers.refresh(copy.group, version.share_id)
 
         await finish_even_if_cancelled(record())
 

@@ -147,7 +147,7 @@ class SharePublisher:
         if head is not None:
             await self._offers.wait_for_withdrawals(copy.group)  # This loads the era.
             sources = [head.lineage]
-            if request.replace and copy.base is not None and copy.share_id == head.file_id:
+            if request.replace and copy.base is not None and copy.share_id == head.share_id:
                 sources.append(copy.base.lineage)
             lineage = next_lineage(self._sender.timeline(live), head.lineage, sources)
             unseen = await self._replace_guard.unseen_versions(copy, head) if request.replace else []

@@ -55,7 +55,7 @@ class ManifestSearch:
                 live.searches[key] = self._tasks.start(self._search(live, version))
             if key not in live.unavailable:
                 return
-            self._agent.views.track(live.copy.group, version.file_id)
+            self._agent.views.track(live.copy.group, version.share_id)
 
     async def _search(self, live: LiveCopy, version: t.FileView) -> None:
         """Retry until cancelled. Report the manifest as unavailable after a short wait, unless it is arriving."""

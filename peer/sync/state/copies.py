@@ -266,7 +266,7 @@ class WorkingCopies:
         found = list(self._by_key.get((group, name), ()))
         view = self._agent.views.by_name(group)
         if view is not None and (head := view.by_name(name)) is not None:
-            found += self.for_share(view.key, head.file_id)
+            found += self.for_share(view.key, head.share_id)
         return [live for live in dict.fromkeys(found) if live.name == name]
 
     def affected_by_name(self, group: GroupKey, name: str) -> list[LiveCopy]:
@@ -368,7 +368,7 @@ class WorkingCopies:
             group=group,
             name=name,
             path=str(path),
-            share_id=head.file_id if head else 0,
+            share_id=head.share_id if head else 0,
             era=self._agent.views.get(group).era if head else 0,
         )
         live = LiveCopy(copy, self.records, self._store, self._agent.views, self.folders)

@@ -81,7 +81,7 @@ def bind_to_share(copy: WorkingCopy, head: t.FileView, era: int, *, has_content:
     """Switch to another share. `has_content` says that its head has the manifest of the old base."""
     copy = replace(
         copy,
-        share_id=head.file_id,
+        share_id=head.share_id,
         name=head.name,
         bound_to=head,
         era=era,
@@ -289,7 +289,7 @@ def finish_publish(copy: WorkingCopy, version: t.FileView, *, is_whole: bool) ->
         copy,
         base=version,
         pending=None,
-        share_id=version.file_id,
+        share_id=version.share_id,
         name=version.name,
         era=version.era,
         is_removed=False,

@@ -57,7 +57,7 @@ class ShareStatus(NamedTuple):
     version: int
     sync_status: SyncStatus
     reason: str = ""  # The reason for the status, or "". Other members of the group can read it.
-    file_id: int = 0  # The share's id, which spans refer to.
+    share_id: int = 0  # Spans refer to it.
     shared_by: str = ""  # The member who published the head.
     # The revision of the share's last change. It is never sent, but makes a share that was deleted and
     # restored compare unequal in `GroupSyncStatus.adds_to`.
@@ -70,7 +70,7 @@ class ShareStatus(NamedTuple):
             head.version,
             sync_status,
             reason,
-            head.file_id,
+            head.share_id,
             head.shared_by,
             head.modified_revision,
         )
@@ -167,7 +167,7 @@ def _spans(files: list[ShareStatus]) -> tuple[list[SyncSpan], SyncStatus]:
     - "fetching", with as many of the other spans as fit. This loses information, but never reports a share as
       done when it is not.
     """
-    by_id: dict[int, SyncStatus] = {file.file_id: file.sync_status for file in files}
+    by_id: dict[int, SyncStatus] = {file.share_id: file.sync_status for file in files}
     # Run-length encode the statuses in order of id. A span may also cover the id of a share that has a note,
     # which is harmless because the note takes precedence.
     spans: list[SyncSpan] = []
@@ -186,8 +186,8 @@ def _spans(files: list[ShareStatus]) -> tuple[list[SyncSpan], SyncStatus]:
     # For each publisher, an ordered set of the indexes in `spans` that contain their shares, newest first.
     by_member: defaultdict[str, dict[int, None]] = defaultdict(dict)
     for file in sorted(files, key=lambda file: file.shared_at, reverse=True):
-        if by_id[file.file_id] != "fetching":
-            by_member[file.shared_by][bisect_right(first_ids, file.file_id) - 1] = None
+        if by_id[file.share_id] != "fetching":
+            by_member[file.shared_by][bisect_right(first_ids, file.share_id) - 1] = None
     # Sorting the (rank, span index) pairs puts every member's first choice before any second choice.
     round_robin = sorted(ranked for indexes in by_member.values() for ranked in enumerate(indexes))
     chosen = list(dict.fromkeys(index for _, index in round_robin))[: limits.SYNC_SPANS_MAX]

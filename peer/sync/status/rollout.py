@@ -138,11 +138,11 @@ class Rollout:
             for share in self._folder_reports.folder_shares(folder):
                 if (head := share.head) is not None:
                     summary = self._summarize(folder, share)
-                    known = found.get(head.file_id, summary)
-                    found[head.file_id] = min(known, summary, key=lambda pair: _PRECEDENCE.index(pair[0]))
+                    known = found.get(head.share_id, summary)
+                    found[head.share_id] = min(known, summary, key=lambda pair: _PRECEDENCE.index(pair[0]))
         shares = {}
         for head in view.shares.values():
-            sync_status, reason = found.get(head.file_id, ("unwanted", "it syncs other shares"))
+            sync_status, reason = found.get(head.share_id, ("unwanted", "it syncs other shares"))
             if sync_status == "fetching":
                 reason = self._debounced_reason(group, head, reason, earlier_waits)
             shares[head.name] = ShareStatus.from_file(head, sync_status, reason)

@@ -71,7 +71,7 @@ class TopLevel:
         elif view.is_loaded:
             for head in heads:
                 path = f"{folder.path.rstrip('/')}/{head.name}"
-                if not has_member((*copies.for_share(folder.group, head.file_id), *copies.at(path))):
+                if not has_member((*copies.for_share(folder.group, head.share_id), *copies.at(path))):
                     copies.create(folder.group, head.name, Path(path), head)
 
     async def scan(self, folder: FolderConfig) -> None:
