@@ -78,7 +78,7 @@ BUGS: Final = {
     "always-up-to-date": Bug("compute_sync_status", _claim_to_be_up_to_date, "false status", 1),
     "waits-for-the-head": Bug("next_step", _wait_for_the_head, "no liveness", 7),
     "merge-drops-a-side": Bug("surviving_entries", _ignore_our_side, "lost edit", 13),
-    "withdrawn-base-is-merged": Bug("_may_be_withdrawn", lambda *_: False, "withdrawn content returned", 131),
+    "withdrawn-base-is-merged": Bug("may_build_on", lambda *_: True, "withdrawn content returned", 131),
     "hangs-go-unnoticed": Bug("_is_idle", lambda *_: True, "false health", 11),
     "mirror-rolls-back": Bug("is_rollback", lambda *_: False, "bad deployment", 123),
     "rollback-is-not-detected": Bug("_is_position_lost", lambda *_: False, "no liveness", 33),

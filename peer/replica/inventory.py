@@ -33,6 +33,7 @@ from peer.storage.index import ContentLocation, FileStatus
 from peer.storage.store import Store
 from peer.storage.trash import Trash
 from peer.tracker.agent import TrackerAgent
+from peer.version_fates import has_withdrawal_since, responsible_author
 from state_machine.limits import REMOVED_RETENTION_MS
 from trimaran.errors import NoSpaceError
 from trimaran.structs import convert_struct
@@ -153,7 +154,7 @@ class Inventory:
                     continue
                 # Until a withdrawal is applied, any object of the share may be withdrawn content. That
                 # normally takes a moment, during which the versions still count as stored.
-                is_settled = head.withdrawn_revision <= share.record.withdrawn_revision
+                is_settled = not has_withdrawal_since(head, share.record.withdrawn_revision)
                 if is_settled or (self.is_reconciling and not for_reading):
                     path = share.directory.object_path(file_hash)
                     location = ContentLocation(None, path, FileStatus.UNCHANGED, signature.size_bytes)
@@ -192,8 +193,7 @@ class Inventory:
         await self.on_disk(share.save)
         # Any member can publish the manifest of a retired version, and must not get its content back that
         # way. So the trash is used only if this author wrote all retired versions.
-        author = listed.sole_author if head.withdrawn_revision else listed.shared_by
-        if share.record.retired_authors <= {author}:
+        if share.record.retired_authors <= {responsible_author(listed, head)}:
             await self.on_disk(self.objects.recover_from_trash, share, manifest)
         return share
 
@@ -270,7 +270,7 @@ class Inventory:
             for version in record.versions
             if not is_listed(version) and (not version.is_orphaned or version.manifest_id in listed_manifests)
         ]
-        has_withdrawal = head.withdrawn_revision > record.withdrawn_revision
+        has_withdrawal = has_withdrawal_since(head, record.withdrawn_revision)
         if ended:
             await self._end_versions(share, ended)
         record.withdrawn_revision = head.withdrawn_revision

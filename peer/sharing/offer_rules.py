@@ -10,7 +10,8 @@ from cluster.api import types as t
 from peer.manifest import Page
 from peer.sharing.offer_table import OfferedManifest, OfferState
 from peer.storage.store import Store
-from peer.tracker.group_view import GroupView, version_key
+from peer.tracker.group_view import GroupView
+from peer.version_fates import is_still_listed, was_removed_before_restore
 from state_machine import limits
 
 # Without a working copy, how long the row of a deleted share stays, and how long a row without pieces stays.
@@ -40,44 +41,17 @@ def next_state(
     `history` is empty if the group has no such share. `listed` are the versions in it that have the row's
     manifest.
     """
-    if is_still_listed(offer, listed):
+    if is_still_listed(offer.versions, listed):
         return OfferState.LISTED
     newest = offer.newest
     if offer.era != view.era:
-        # The trackers have lost their latest changes. If those came after this version, it was withdrawn or pruned.
-        if any(_was_published_after(version, newest) for version in history):
+        if was_removed_before_restore(newest, history):
             return None
         return OfferState.REMOVED if offer.state is OfferState.REMOVED else OfferState.ORPHANED
     known_revision = max(view.revision, history[-1].modified_revision if history else 0)
     if newest.version_id > known_revision:
         return offer.state  # The view is older than this version, so its absence means nothing.
     return None if history else OfferState.REMOVED
-
-
-def _was_published_after(version: t.FileView, earlier: t.FileView) -> bool:
-    """Return whether the trackers provably knew of `earlier` when they accepted `version`.
-
-    A higher id proves nothing across timelines, because trackers that have gone back in time accept versions before
-    they learn of it. A version of a later era may include a lost one, because a device has merged it.
-    """
-    if version.parent_id == earlier.version_id:
-        return True
-    if version.era != earlier.era or version.version_id <= earlier.version_id:
-        return False
-    return version.timeline == earlier.timeline or version.includes(earlier)
-
-
-def is_still_listed(offer: OfferedManifest, listed: Sequence[t.FileView]) -> bool:
-    """Return whether `listed` has a version of the row, or one that repeated its manifest before any withdrawal."""
-    newest = offer.newest
-    return have_common_version(offer.versions, listed) or any(
-        version.era == newest.era and version.includes(newest) and version.precedes_withdrawals_since(newest)
-        for version in listed
-    )
-
-
-def have_common_version(some: Iterable[t.FileView], others: Iterable[t.FileView]) -> bool:
-    return not set(map(version_key, some)).isdisjoint(map(version_key, others))
 
 
 def version_labels(versions: Iterable[t.FileView]) -> list[tuple[int, str, int]]:

@@ -28,14 +28,7 @@ from peer.bitfield import PieceSet, from_wire, full_mask, to_wire, without
 from peer.errors import is_unreachable_or_unknown, translate_tracker_error
 from peer.home.records import GroupKey, ShareKey
 from peer.manifest import Manifest
-from peer.sharing.offer_rules import (
-    has_expired,
-    hashes_only_in,
-    have_common_version,
-    is_still_listed,
-    next_state,
-    version_labels,
-)
+from peer.sharing.offer_rules import has_expired, hashes_only_in, next_state, version_labels
 from peer.sharing.offer_table import (
     OfferedManifest,
     OfferState,
@@ -50,6 +43,7 @@ from peer.swarm.connections import SwarmConnections
 from peer.swarm.swarm import Swarm, SwarmKey, Swarms
 from peer.tracker.agent import TrackerAgent
 from peer.tracker.group_view import GroupView
+from peer.version_fates import has_withdrawal_since, have_common_version, is_still_listed, responsible_author
 from trimaran.tasks import KeyedLocks, finish_in_thread, wait_for_event
 
 log = logging.getLogger("trimaran.peer.sharing")
@@ -366,7 +360,7 @@ class Offers:
                 elif offer.state is OfferState.REMOVED and state is OfferState.LISTED:
                     relisted.append(offer)
                 offer.state, offer.changed_at = state, time.time()
-            if is_still_listed(offer, listed):
+            if is_still_listed(offer.versions, listed):
                 offer.versions, offer.era = listed, view.era
             if (offer.state, offer.era, version_labels(offer.versions)) != before:
                 changed.append(offer)
@@ -399,7 +393,7 @@ class Offers:
         if head is not None and self._is_own(head):
             # A merge on another device of this user can pass on a withdrawn manifest that any editor has listed again.
             is_repeated = any(offer.manifest_id == head.manifest_id for offer in unlisted)
-            if head.sole_author or not (is_repeated and head.withdrawn_revision):
+            if not is_repeated or responsible_author(head, head):
                 remaining.append(head.manifest_id)
         for offer in unlisted:
             # Forget that the manifest came from this group. Otherwise `Fetcher` would trust the saved
@@ -640,7 +634,7 @@ class Offers:
         version, latest = offer.newest, next(reversed(self._by_share[offer.group][offer.share_id].values()))
         is_included = offer is not latest and latest.newest.includes(version)
         return version.parent_id != 0 and (
-            not is_included or latest.newest.withdrawn_revision > version.parent_id
+            not is_included or has_withdrawal_since(latest.newest, version.parent_id)
         )
 
     def _sync_swarm(self, key: SwarmKey) -> None:

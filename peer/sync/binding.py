@@ -28,7 +28,7 @@ from peer.sync.scan.scanner import Scanner
 from peer.sync.state import folder_settings, transitions
 from peer.sync.state.copies import LiveCopy, Transition, WorkingCopies
 from peer.tracker.agent import TrackerAgent
-from peer.tracker.group_view import version_key
+from peer.version_fates import version_key
 from trimaran.errors import ConflictError
 from trimaran.tasks import finish_in_thread
 

@@ -39,7 +39,8 @@ from peer.sync.receive.manifest_search import ManifestSearch
 from peer.sync.state import transitions
 from peer.sync.state.copies import LiveCopy, WorkingCopies
 from peer.tracker.agent import TrackerAgent
-from peer.tracker.group_view import GroupView, version_key
+from peer.tracker.group_view import GroupView
+from peer.version_fates import version_key
 from trimaran.errors import TrimaranError
 from trimaran.home import DAEMON_LOG
 from trimaran.network.backoff import backoff_seconds

@@ -14,7 +14,7 @@ import itertools
 import logging
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Sequence
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 import msgspec
 from msgspec import Struct
@@ -136,14 +136,6 @@ class GroupView:
         other = self.by_name(head.name)
         if other is None or other.modified_revision <= head.modified_revision:
             self._ids_by_name[head.name] = head.share_id
-
-
-VersionKey: TypeAlias = tuple[int, int]  # An era and a version id.
-
-
-def version_key(version: t.FileView) -> VersionKey:
-    """Return a key that identifies a version and orders it by age, also across restores of the trackers."""
-    return version.era, version.version_id
 
 
 def _is_same_state(one: t.FileView, other: t.FileView) -> bool:

@@ -20,6 +20,7 @@ from peer.rpc.host import Count, Host, handles
 from peer.rpc.shares.versions import read_history
 from peer.storage.cache_builder import CacheBuilder, unmodified_files
 from peer.storage.index import ContentLocation, FileStatus
+from peer.version_fates import has_withdrawal_since
 from trimaran import reports as r
 from trimaran.errors import ConflictError, NotFoundError, UnavailableError
 from trimaran.hints import command_line
@@ -127,9 +128,8 @@ async def _still_listed(host: Host, version: t.FileView, cached: list[StoredVers
         if (other.record.version, other.record.manifest_id) in known:
             listed.append(other)
             await asyncio.to_thread(cache.set_withdrawn, other.directory, is_withdrawn=False)
-        elif (
-            other.record.share_id != version.share_id
-            or other.record.version_id < history[-1].withdrawn_revision
+        elif other.record.share_id != version.share_id or has_withdrawal_since(
+            history[-1], other.record.version_id
         ):
             await asyncio.to_thread(cache.set_withdrawn, other.directory, is_withdrawn=True)
     return listed

@@ -38,16 +38,14 @@ from peer.sync.planning.statuses import (
     missing_version_status,
 )
 from peer.sync.planning.versions import (
-    Fate,
     due_merge,
-    fate_of,
     has_version,
     is_rollback,
     missing_versions,
     replacement_of_base,
     target_version,
 )
-from peer.tracker.group_view import version_key
+from peer.version_fates import Fate, fate_of, version_key
 from trimaran.reports import SyncMode, SyncState
 
 # The steps that apply, most urgent first. `next_step` takes the first step that is not backing off, so the
@@ -72,7 +70,7 @@ def _plan_two_way(situation: Situation, folder: FolderConfig, head: t.FileView) 
     may_merge = copy.base is not None and not copy.is_pinned and target is not replacement_of_base(situation)
     if may_merge and (merge := due_merge(situation, head, target)):
         yield merge
-        if not situation.is_listed(target):
+        if not situation.known.is_listed(target):
             return  # Only a merge checks whether a lost version may be published again.
     if situation.disk.has_stale_paths:
         yield Rewind()
@@ -93,8 +91,8 @@ def _plan_send_only(situation: Situation, folder: FolderConfig, head: t.FileView
                 yield merge
             yield ahead_status(situation, base)
         # A two-way folder completes a busy version whose author is away. That must not stop the author.
-        is_safe = fate_of(situation, base) in (Fate.LISTED, Fate.PRUNED)
-        if base.is_busy and is_safe and head.includes(base) and version_key(head) in situation.offered:
+        is_safe = fate_of(base, situation.known) in (Fate.LISTED, Fate.PRUNED)
+        if base.is_busy and is_safe and head.includes(base) and situation.known.is_offered(head):
             yield Advance(head.version_id)
     if has_version(copy, head) and _awaits_manifest(situation, head):
         yield SYNCING

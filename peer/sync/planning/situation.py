@@ -11,7 +11,8 @@ from msgspec import Struct
 from cluster.api import types as t
 from peer.home.records import FolderConfig, GetRequest, PathIssue, ShareRequest, WorkingCopy
 from peer.storage.plan import Policy
-from peer.tracker.group_view import GroupView, VersionKey, version_key
+from peer.tracker.group_view import GroupView
+from peer.version_fates import KnownVersions, VersionKey, version_key
 from trimaran.reports import SyncState
 
 
@@ -199,9 +200,10 @@ class Situation(Struct, frozen=True, kw_only=True):
         """The share's listed versions, oldest first and ending with the head. None if they are unknown."""
         return self.view.history(self.copy.share_id)
 
-    def is_listed(self, version: t.FileView) -> bool:
-        """Whether a version is in the loaded history."""
-        return version_key(version) in map(version_key, self.history or ())
+    @property
+    def known(self) -> KnownVersions:
+        """The input of the rules in `peer.version_fates`."""
+        return KnownVersions(self.copy.share_id, self.history or (), self.offered)
 
     def version(self, key: VersionKey) -> t.FileView:
         """Return the version that a step names, which is either listed or the base."""

@@ -19,7 +19,7 @@ from peer.sync.planning.versions import (
     missing_versions,
     target_version,
 )
-from peer.tracker.group_view import version_key
+from peer.version_fates import version_key
 from trimaran.formatting import format_names
 from trimaran.hints import command_line
 from trimaran.reports import SyncState

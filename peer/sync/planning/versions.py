@@ -1,8 +1,7 @@
 """Chooses the version that a working copy builds on, from the share's history.
 
-A version is *listed* while it is in the trackers' history, *offered* if this device has and serves its manifest,
-and *lost* if a restore or a rollback of the trackers has dropped it. An offered version may lack some of its
-files.
+A version is *offered* if this device has and serves its manifest, although it may lack some of its files.
+`peer.version_fates` defines *listed*, *pruned*, *withdrawn* and *lost*.
 
 Lineages are sets, so each version is included in the base and has nothing new, includes the base and can
 replace it, or has diverged from it. Only a two-way folder merges in the last case. The other modes follow the
@@ -11,8 +10,6 @@ head, and wait if it lacks their base.
 
 from __future__ import annotations
 
-from enum import Enum, auto
-
 from cluster.api import types as t
 from peer.home.records import FolderConfig, WorkingCopy
 from peer.sync.planning.situation import (
@@ -20,30 +17,7 @@ from peer.sync.planning.situation import (
     Presence,
     Situation,
 )
-from peer.tracker.group_view import version_key
-
-
-class Fate(Enum):
-    """What has become of a version that this device has built on. ARCHITECTURE.md explains the cases."""
-
-    LISTED = auto()
-    LOST = auto()
-    PRUNED = auto()
-    PRUNED_OR_WITHDRAWN = auto()
-
-
-def fate_of(situation: Situation, version: t.FileView) -> Fate:
-    """Classify a version. Until the history is loaded, every version looks lost or pruned."""
-    if situation.is_listed(version):
-        return Fate.LISTED
-    # Only lost versions stay offered without being listed. With another share id, the whole share was lost.
-    if version_key(version) in situation.offered or version.share_id != situation.copy.share_id:
-        return Fate.LOST
-    return Fate.PRUNED_OR_WITHDRAWN if _has_withdrawal_since(situation, version) else Fate.PRUNED
-
-
-def _has_withdrawal_since(situation: Situation, version: t.FileView) -> bool:
-    return situation.history is not None and situation.history[-1].withdrawn_revision > version.version_id
+from peer.version_fates import Fate, fate_of, may_build_on, version_key
 
 
 def has_version(copy: WorkingCopy, version: t.FileView) -> bool:
@@ -64,7 +38,7 @@ def target_version(situation: Situation) -> t.FileView | None:
         # The update fetches the manifest of a first version by itself.
         return next(iter(offered), None) if head.parent_id else head
     successor = next((version for version in offered if version.includes(base)), None)
-    if not _may_be_withdrawn(situation, base):
+    if may_build_on(base, situation.known):
         return successor or base
     # Building on the base would publish its content again. If an absent version still has some of its files, any other
     # one would move them to the trash, from where they are not served.
@@ -92,7 +66,7 @@ def missing_versions(situation: Situation) -> list[t.FileView]:
         is_author = copy.base is not None and copy.base.shared_by == situation.user
         is_synced = any(version.is_automatic for version in situation.history or [head])
         is_needed = is_author and is_synced and not (folder and folder.receives)
-        return [head] if is_needed and version_key(head) not in situation.offered else []
+        return [head] if is_needed and not situation.known.is_offered(head) else []
     if not (copy.base or head.parent_id) or not _is_wanted(situation, folder, head):
         return []
     known = [copy.base] if copy.base else []
@@ -101,7 +75,7 @@ def missing_versions(situation: Situation) -> list[t.FileView]:
     for version in reversed(situation.history or [head]):
         is_known = any(other.includes(version) for other in known)
         if version is replacement or not (is_known or 0 < folder.max_size_bytes < version.size_bytes):
-            (known if version_key(version) in situation.offered else missing).append(version)
+            (known if situation.known.is_offered(version) else missing).append(version)
     return missing
 
 
@@ -111,7 +85,7 @@ def due_merge(situation: Situation, head: t.FileView, ours: t.FileView) -> Merge
         if not ours.includes(theirs):
             return MergeVersions(head.version_id, version_key(ours), version_key(theirs))
     # A version that the trackers have lost has no swarm, so it cannot wait for a successor that is unavailable.
-    absent = situation.unavailable if fate_of(situation, ours) is Fate.LOST else ()
+    absent = situation.unavailable if fate_of(ours, situation.known) is Fate.LOST else ()
     for version in reversed(situation.history or [head]):
         if version.includes(ours) and version_key(version) not in absent:
             return None
@@ -124,7 +98,7 @@ def replacement_of_base(situation: Situation) -> t.FileView | None:
     Only its manifest shows which files of the base were not withdrawn. Any editor can list the others in a later one.
     """
     base = situation.copy.base
-    if base is None or not _may_be_withdrawn(situation, base):
+    if base is None or may_build_on(base, situation.known):
         return None
     return next((version for version in situation.history or () if version.includes(base)), None)
 
@@ -137,19 +111,9 @@ def is_rollback(situation: Situation, head: t.FileView) -> bool:
     copy, history = situation.copy, situation.view.history(head.share_id) or [head]
     if copy.base is None or copy.is_removed or head.includes(copy.base):
         return False
-    if fate_of(situation, copy.base) is Fate.PRUNED_OR_WITHDRAWN:
+    if fate_of(copy.base, situation.known) is Fate.PRUNED_OR_WITHDRAWN:
         return False
     return all(version.is_automatic or version_key(version) <= version_key(copy.base) for version in history)
-
-
-def _may_be_withdrawn(situation: Situation, base: t.FileView) -> bool:
-    """Whether the base may have content that must not be published again."""
-    fate = fate_of(situation, base)
-    if fate is Fate.LOST:
-        # Another device may have published the lost changes again, in a version that was then withdrawn.
-        is_republished = any(version.includes(base) for version in situation.history or ())
-        return is_republished and _has_withdrawal_since(situation, base)
-    return fate is Fate.PRUNED_OR_WITHDRAWN
 
 
 def _offered_versions(situation: Situation, head: t.FileView) -> list[t.FileView]:
@@ -157,9 +121,7 @@ def _offered_versions(situation: Situation, head: t.FileView) -> list[t.FileView
     if situation.folder is None or not situation.folder.is_two_way:
         return []
     return [
-        version
-        for version in reversed(situation.history or [head])
-        if version_key(version) in situation.offered
+        version for version in reversed(situation.history or [head]) if situation.known.is_offered(version)
     ]
 
 

@@ -27,7 +27,6 @@ from peer.sync.publish.sender import VersionSender
 from peer.sync.scan.scanner import Scanner
 from peer.sync.state import transitions
 from peer.sync.state.copies import LiveCopy, WorkingCopies
-from peer.tracker.group_view import version_key
 from state_machine.schema.lineage import Lineage, next_lineage
 from trimaran.tasks import finish_in_thread
 
@@ -142,7 +141,7 @@ class ChangePublisher:
             label, selector = conflict_label(copy.user, time.time()), Selector(folder.selection)
             carried |= next_version.carry_along(after, updates, rows, moves, selector, parent, label)
         # The files of a base that has left the history are served again only after an update has checked them.
-        is_unlisted = folder.receives and base is not None and version_key(base) not in situation.offered
+        is_unlisted = folder.receives and base is not None and not situation.known.is_offered(base)
         lacks_directory = any(row is None and path in after for path, row in updates.items())
         if carried or is_unlisted or lacks_directory:
             live.apply(transitions.recheck)

@@ -23,7 +23,8 @@ from peer.sync.planning.situation import MergeVersions, Situation
 from peer.sync.publish.hashing import shareable
 from peer.sync.publish.sender import VersionSender
 from peer.sync.state.copies import LiveCopy, WorkingCopies
-from state_machine.schema.lineage import Lineage, next_lineage
+from peer.version_fates import may_be_lost, must_check_before_republishing, precedes_withdrawals
+from state_machine.schema.lineage import next_lineage
 
 
 @dataclass(eq=False)
@@ -46,9 +47,8 @@ class DivergentVersions:
         lineage = next_lineage(
             self._sender.timeline(live), head.lineage if head else None, [ours.lineage, theirs.lineage]
         )
-        # A version of an earlier era may have been lost, even if this device has seen it pruned or withdrawn.
-        if not situation.is_listed(versions[0]) and versions[0].era != situation.view.era:
-            if _may_republish_withdrawn_files(situation, step, lineage):
+        if may_be_lost(versions[0], situation.known, situation.view.era):
+            if must_check_before_republishing(versions[0], situation.known, situation.head, lineage):
                 await asyncio.to_thread(reject_withdrawn_files, self._store.index, copy)
             else:
                 await self._relist_files(copy, versions[1], theirs.manifest)
@@ -74,20 +74,11 @@ class DivergentVersions:
 
         As in `FileFetcher.reuse_unlisted`, only the old base shows that, so this precedes the merge.
         """
-        if copy.is_whole and copy.base and version.precedes_withdrawals_since(copy.base):
+        if copy.is_whole and copy.base and precedes_withdrawals(version, copy.base):
             unlisted = await asyncio.to_thread(self._store.index.withdrawn_locations, copy)
             listed = (file.file_hash for file in manifest.files)
             relisted = await asyncio.to_thread(lambda: unlisted.keys() & listed)
             await self._offers.relist(copy.group, version, relisted)
-
-
-def _may_republish_withdrawn_files(situation: Situation, step: MergeVersions, lineage: Lineage) -> bool:
-    """Whether rows with the withdrawn scope must stop the merge of a lost base. Pruning sets that scope too."""
-    if step.ours not in situation.offered:
-        return True  # The base itself left the history before the restore.
-    # A file is deleted before it is withdrawn. A merge that includes the head has that deletion, and drops the file.
-    head = situation.head
-    return head is not None and head.withdrawn_revision > 0 and head.lineage.stamp not in lineage
 
 
 def reject_withdrawn_files(index: Index, copy: WorkingCopy) -> None:

@@ -23,7 +23,7 @@ from peer.sync.private_paths import ignores_of
 from peer.sync.state import folder_settings
 from peer.sync.state.copies import LiveCopy, WorkingCopies
 from peer.tracker.agent import TrackerAgent
-from peer.tracker.group_view import version_key
+from peer.version_fates import version_key
 from state_machine.schema.names import is_key_user
 from trimaran.errors import ConflictError, TrimaranError
 from trimaran.formatting import format_count, format_names

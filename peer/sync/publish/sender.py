@@ -37,6 +37,7 @@ from peer.sync.state import transitions
 from peer.sync.state.copies import LiveCopy, WorkingCopies
 from peer.sync.state.relocation import advance_marker
 from peer.tracker.agent import TrackerAgent
+from peer.version_fates import has_withdrawal_since
 from state_machine import limits
 from trimaran.errors import TrimaranError
 from trimaran.tasks import finish_even_if_cancelled, finish_in_thread
@@ -182,7 +183,7 @@ class VersionSender:
         assert pending is not None
         manifest = await asyncio.to_thread(store.manifest, pending.manifest_id)
         head = situation.head
-        if step.version is None and manifest and head and head.withdrawn_revision > pending.parent_id:
+        if step.version is None and manifest and head and has_withdrawal_since(head, pending.parent_id):
             step = Confirm(await self._find_withdrawn_version(live, situation, manifest, pending))
         parent = None
         if pending.parent_manifest_id:

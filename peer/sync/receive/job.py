@@ -15,6 +15,7 @@ from peer.storage.index import Row, TrashRow
 from peer.storage.plan import Plan, Policy, TargetEntry
 from peer.sync.change_log import subject_of
 from peer.sync.state.copies import LiveCopy
+from peer.version_fates import may_reuse_files
 from trimaran.formatting import format_names
 
 # If more paths are outstanding, none are recorded, and the next plan covers the whole share.
@@ -95,24 +96,13 @@ class UpdateJob:
     def may_reuse_unlisted(self, path: str) -> bool:
         """Whether the version may reuse the local file at a path, although its own versions have left the history.
 
-        Any member can list the hash of a withdrawn file. That gains nothing for the base's own author, or for the
-        author of a version that preceded the withdrawal. Call this before the base advances.
+        Call this before the base advances.
         """
-        copy, base, version = self.copy, self.copy.base, self.version
-        if base is None:
+        copy = self.copy
+        if copy.base is None:
             return False
-        # Without any withdrawal, the versions were only pruned, and a two-way folder publishes its files anyway.
-        if self.is_two_way and not version.withdrawn_revision:
-            return True
-        # An outstanding path may still have a file that was withdrawn before the base.
-        if copy.outstanding is None or covering_path(path, copy.outstanding):
-            return False
-        # This version listed the file before it could be withdrawn, so the file never left the history. A one-way
-        # folder has not agreed to publish, so it also requires the same author.
-        if version.precedes_withdrawals_since(base):
-            return self.is_two_way or base.shared_by == version.shared_by
-        # After a withdrawal, only the base's author may list the file again, and only by hand.
-        return base.shared_by == version.sole_author
+        is_from_base = copy.outstanding is not None and not covering_path(path, copy.outstanding)
+        return may_reuse_files(self.version, copy.base, is_two_way=self.is_two_way, is_from_base=is_from_base)
 
     @property
     def has_begun(self) -> bool:

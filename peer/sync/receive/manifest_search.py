@@ -17,7 +17,7 @@ from peer.sync.failures import as_trimaran_error, status_after
 from peer.sync.planning.situation import Status
 from peer.sync.state.copies import LiveCopy, WorkingCopies
 from peer.tracker.agent import TrackerAgent
-from peer.tracker.group_view import version_key
+from peer.version_fates import has_withdrawal_since, version_key
 from trimaran.errors import TrimaranError
 from trimaran.network.backoff import backoff_seconds
 from trimaran.reports import SyncState
@@ -44,7 +44,7 @@ class ManifestSearch:
         """
         wanted = {version_key(version): version for version in missing[:SEARCHES_PER_COPY_MAX]}
         ended, base, head = live.searches.keys() - wanted.keys(), live.copy.base, live.head
-        if ended and base and head and head.withdrawn_revision > base.version_id:
+        if ended and base and head and has_withdrawal_since(head, base.version_id):
             # The source of a newer manifest may have the base's successor too, so the older searches start over.
             ended = {key for key in live.searches if key <= max(ended)}
         for key in ended:

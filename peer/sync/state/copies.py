@@ -39,7 +39,8 @@ from peer.sync.planning.situation import DiskState, Failure, Presence, Status, S
 from peer.sync.state import transitions
 from peer.sync.state.local_state import LocalState
 from peer.tracker.agent import TrackerAgent
-from peer.tracker.group_view import GroupView, GroupViews, VersionKey
+from peer.tracker.group_view import GroupView, GroupViews
+from peer.version_fates import VersionKey
 from trimaran.errors import ConflictError, TrimaranError
 from trimaran.reports import OnProgress
 from trimaran.system.entries import remove_tree

@@ -55,7 +55,7 @@ from peer.home.records import (
     WorkingCopy,
 )
 from peer.sync.planning.losses import recent_tallies
-from peer.tracker.group_view import version_key
+from peer.version_fates import version_key
 
 DATABASE_COPIES_MAX: Final = 64
 

@@ -24,7 +24,7 @@ from peer.sync.planning.versions import has_version
 from peer.sync.reconciler import Reconciler
 from peer.sync.state.copies import LiveCopy, WorkingCopies
 from peer.tracker.agent import TrackerAgent
-from peer.tracker.group_view import version_key
+from peer.version_fates import version_key
 from trimaran.formatting import format_names
 from trimaran.hints import command_line
 from trimaran.reports import State, SyncState, Transfer

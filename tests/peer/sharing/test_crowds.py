@@ -18,10 +18,10 @@ from peer.sharing.fetcher import asking_order
 from peer.strategy.head_start import MANIFEST, SECONDS_MAX, HeadStart
 from peer.swarm.peer_exchange import PeerExchange, PexFrame, encode
 from state_machine import queries
-from state_machine.schema.views import SwarmPeer
 from testkit.logins import peer_id
 from testkit.peers.devices import Devices, fast
 from testkit.waiting import until
+from trimaran.reports.files import SwarmPeer
 
 
 def crowded(downloaders: int) -> HeadStart:

@@ -27,7 +27,8 @@ from peer.home.records import (
 )
 from peer.sync.planning.planner import next_step
 from peer.sync.planning.situation import DiskState, Failure, Presence, Situation, Status, Step
-from peer.tracker.group_view import GroupView, version_key
+from peer.tracker.group_view import GroupView
+from peer.version_fates import version_key
 from state_machine.schema.lineage import Lineage
 from trimaran.reports import SyncMode, SyncState
 

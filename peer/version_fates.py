@@ -1,0 +1,198 @@
+"""Decides what may be done with a version that has left its share's history. This module does no I/O.
+
+A version is *listed* while it is in the trackers' history. It leaves in one of three ways:
+
+- It is *pruned* automatically, to bound the history. Its content is as good as any other.
+- It is *withdrawn* by `rm NAME@N`, usually because it has a secret. Its content must not return.
+- It is *lost* in a restore or a rollback of the trackers. Its changes should be published again.
+
+The trackers do not say which versions were withdrawn. They only give the head a `withdrawn_revision`: the revision of
+the share's latest withdrawal, or 0. Version ids are revisions too, so a version with a higher id was not withdrawn, and
+any other unlisted one may have been. A lost version is recognized by a change of the era. A device keeps its offer of a
+lost version, and drops that of a pruned or withdrawn one.
+
+    fate                   served   built on   published again             its files reused by a later version
+    LISTED                 yes      yes        not needed                  yes
+    LOST                   no       yes (1)    yes, after a check (2)      yes
+    PRUNED                 no       yes        as a part of a successor    usually (3)
+    PRUNED_OR_WITHDRAWN    no       no         no                          only if that gains nobody anything (3)
+
+(1) `may_build_on`, (2) `must_check_before_republishing`, (3) `may_reuse_files`. `is_still_listed` decides what is served.
+
+The threat behind these rules is an editor who knows the hash of a withdrawn file, and lists it in a new version in
+order to get the content back from a device that still has it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Sequence
+from enum import Enum, auto
+from typing import NamedTuple, TypeAlias
+
+from cluster.api import types as t
+from state_machine.schema.lineage import Lineage
+
+VersionKey: TypeAlias = tuple[int, int]  # An era and a version id.
+
+
+def version_key(version: t.FileView) -> VersionKey:
+    """Return a key that identifies a version and orders it by age, also across restores of the trackers."""
+    return version.era, version.version_id
+
+
+class Fate(Enum):
+    """What has become of a version that this device has built on."""
+
+    LISTED = auto()
+    LOST = auto()
+    PRUNED = auto()
+    PRUNED_OR_WITHDRAWN = auto()
+
+
+class KnownVersions(NamedTuple):
+    """What a device knows about the versions of one share."""
+
+    share_id: int
+    history: Sequence[t.FileView]  # The listed versions, oldest first. It is empty until it is loaded.
+    offered: Collection[
+        VersionKey
+    ]  # The versions for which the device has an offer, including the lost ones.
+
+    def is_listed(self, version: t.FileView) -> bool:
+        return version_key(version) in map(version_key, self.history)
+
+    def is_offered(self, version: t.FileView) -> bool:
+        return version_key(version) in self.offered
+
+
+# --- What has happened ---
+
+
+def fate_of(version: t.FileView, known: KnownVersions) -> Fate:
+    """Classify a version that this device has offered. Until the history is loaded, it looks lost or pruned."""
+    if known.is_listed(version):
+        return Fate.LISTED
+    # Only lost versions stay offered without being listed. With another share id, the whole share was lost.
+    if known.is_offered(version) or version.share_id != known.share_id:
+        return Fate.LOST
+    # The offer was dropped, so the trackers have removed the version, and only the time can rule out a withdrawal.
+    return Fate.PRUNED_OR_WITHDRAWN if _precedes_a_withdrawal(version, known) else Fate.PRUNED
+
+
+def has_withdrawal_since(head: t.FileView, revision: int) -> bool:
+    """Whether a version of the share was withdrawn after a revision, which may be the id of a version."""
+    return head.withdrawn_revision > revision
+
+
+def has_survived_withdrawals(manifest_id: str, history: Sequence[t.FileView]) -> bool:
+    """Whether a manifest was listed before the latest withdrawal, and still is. Publishing it again does not count."""
+    return any(
+        version.manifest_id == manifest_id and has_withdrawal_since(history[-1], version.version_id)
+        for version in history
+    )
+
+
+def precedes_withdrawals(version: t.FileView, earlier: t.FileView) -> bool:
+    """Whether no file of `earlier` can have been withdrawn between its publication and that of `version`."""
+    # A direct successor was published while `earlier` was still the head.
+    return version.parent_id == earlier.version_id or version.prior_withdrawal < earlier.version_id
+
+
+def may_be_lost(version: t.FileView, known: KnownVersions, era: int) -> bool:
+    """Whether a restore may have dropped a version, even if this device has seen it pruned or withdrawn before that."""
+    return not known.is_listed(version) and version.era != era
+
+
+def was_removed_before_restore(version: t.FileView, history: Iterable[t.FileView]) -> bool:
+    """Whether an unlisted version of an earlier era was pruned or withdrawn, and not lost.
+
+    A restore drops only the latest changes. It has therefore kept every version that precedes a listed one.
+    """
+    return any(_was_published_after(listed, version) for listed in history)
+
+
+def _was_published_after(version: t.FileView, earlier: t.FileView) -> bool:
+    """Whether the trackers provably knew of `earlier` when they accepted `version`.
+
+    A higher id proves nothing across timelines, because trackers that have gone back in time accept versions before
+    they learn of it. A version of a later era may include a lost one, because a device has merged it.
+    """
+    if version.parent_id == earlier.version_id:
+        return True
+    if version.era != earlier.era or version.version_id <= earlier.version_id:
+        return False
+    return version.timeline == earlier.timeline or version.includes(earlier)
+
+
+def _precedes_a_withdrawal(version: t.FileView, known: KnownVersions) -> bool:
+    return bool(known.history) and has_withdrawal_since(known.history[-1], version.version_id)
+
+
+# --- What may be done ---
+
+
+def is_still_listed(offered: Sequence[t.FileView], listed: Sequence[t.FileView]) -> bool:
+    """Whether a manifest may still be served.
+
+    `offered` are the versions with this manifest that the device last saw listed, oldest first, and `listed` are those
+    in the history now. A version that repeats the manifest counts only if it did so before any withdrawal.
+    """
+    newest = offered[-1]
+    return have_common_version(offered, listed) or any(
+        version.era == newest.era and version.includes(newest) and precedes_withdrawals(version, newest)
+        for version in listed
+    )
+
+
+def have_common_version(some: Iterable[t.FileView], others: Iterable[t.FileView]) -> bool:
+    return not set(map(version_key, some)).isdisjoint(map(version_key, others))
+
+
+def may_build_on(base: t.FileView, known: KnownVersions) -> bool:
+    """Whether a new version may take over the entries of a base, because none of them can have been withdrawn."""
+    fate = fate_of(base, known)
+    if fate is Fate.LOST:
+        # Another device may have published the lost changes again, in a version that was then withdrawn.
+        is_republished = any(version.includes(base) for version in known.history)
+        return not (is_republished and _precedes_a_withdrawal(base, known))
+    return fate is not Fate.PRUNED_OR_WITHDRAWN
+
+
+def must_check_before_republishing(
+    base: t.FileView, known: KnownVersions, head: t.FileView | None, merged: Lineage
+) -> bool:
+    """Whether a base that `may_be_lost` must be searched for withdrawn files, before it gets into the version `merged`.
+
+    The search cannot tell those files from pruned ones, so it is avoided wherever the merge drops them anyway.
+    """
+    if not known.is_offered(base):
+        return True  # The base itself left the history before the restore.
+    # A file is deleted before it is withdrawn. A merge that includes the head has that deletion, and drops the file.
+    return head is not None and has_withdrawal_since(head, 0) and head.lineage.stamp not in merged
+
+
+def may_reuse_files(version: t.FileView, base: t.FileView, *, is_two_way: bool, is_from_base: bool) -> bool:
+    """Whether a version may take over a local file whose own versions have all left the history, and so serve it again.
+
+    `is_from_base` says that the file is known to be the base's. Otherwise it may be from any earlier version.
+    """
+    # Without any withdrawal, the versions were only pruned, and a two-way folder publishes its files anyway.
+    if is_two_way and not has_withdrawal_since(version, 0):
+        return True
+    if not is_from_base:
+        return False  # The file may have been withdrawn before the base.
+    # This version listed the file before it could be withdrawn, so the file never left the history. A one-way
+    # folder has not agreed to publish, so it also requires the same author.
+    if precedes_withdrawals(version, base):
+        return is_two_way or base.shared_by == version.shared_by
+    # After a withdrawal, only the base's author may list the file again, and only by hand. That author had the content.
+    return base.shared_by == version.sole_author
+
+
+def responsible_author(version: t.FileView, head: t.FileView) -> str:
+    """Return the user whose unlisted content a version may bring back, or "" if there is none.
+
+    After a withdrawal, an automatic version does not speak for its publisher, because a synced folder passes on whatever
+    another editor has listed.
+    """
+    return version.sole_author if has_withdrawal_since(head, 0) else version.shared_by
