@@ -1,10 +1,25 @@
 """Helpers for starting, awaiting and cancelling asyncio tasks, shared by trackers and peers."""
 
 import asyncio
+import threading
 from collections.abc import Awaitable, Callable, Coroutine, Hashable
 from contextlib import suppress
 from typing import Any, ParamSpec, TypeVar
 from weakref import WeakValueDictionary
+
+
+def is_worker_thread() -> bool:
+    """Return whether the caller runs in a thread that neither has an event loop, nor is the main thread."""
+    try:
+        asyncio.get_running_loop()
+    except RuntimeError:
+        return threading.current_thread() is not threading.main_thread()
+    return False
+
+
+def assert_on_event_loop() -> None:
+    """Check the rule that a worker thread changes no state of the event loop. Call this wherever such state changes."""
+    assert not is_worker_thread(), "only the event loop may change this state"
 
 
 async def cancel_and_wait(*tasks: asyncio.Task[object] | None) -> None:

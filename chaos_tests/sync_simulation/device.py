@@ -16,7 +16,7 @@ from peer.rpc.dispatch import dispatch
 from peer.settings import Timings
 from peer.supervision.watchdog import Watchdog
 from peer.sync.planning.situation import RunHook, Update
-from peer.sync.state.copies import LiveCopy
+from peer.sync.state.live_copy import LiveCopy
 from trimaran.errors import TrimaranError
 from trimaran.reports import SyncFolder, SyncMode
 from trimaran.settings import HomeOptions

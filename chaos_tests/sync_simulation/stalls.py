@@ -8,7 +8,7 @@ from typing import Final
 
 from chaos_tests.service_faults import KINDS, FaultKind, healthy_services, is_health_truthful
 from peer.sync.scan.scanner import Scanner
-from peer.sync.state.copies import LiveCopy
+from peer.sync.state.live_copy import LiveCopy
 from trimaran.reports import SyncState
 
 from .device import Device

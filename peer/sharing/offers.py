@@ -44,7 +44,7 @@ from peer.swarm.swarm import Swarm, SwarmKey, Swarms
 from peer.tracker.agent import TrackerAgent
 from peer.tracker.group_view import GroupView
 from peer.version_fates import has_withdrawal_since, have_common_version, is_still_listed, responsible_author
-from trimaran.tasks import KeyedLocks, finish_in_thread, wait_for_event
+from trimaran.tasks import KeyedLocks, assert_on_event_loop, finish_in_thread, wait_for_event
 
 log = logging.getLogger("trimaran.peer.sharing")
 
@@ -449,6 +449,7 @@ class Offers:
 
     def _add(self, offer: OfferedManifest) -> None:
         """Add a row in memory, and start watching its share. The caller saves the row."""
+        assert_on_event_loop()
         self._by_share.setdefault(offer.group, {}).setdefault(offer.share_id, {})[offer.manifest_id] = offer
         self._by_swarm.setdefault(offer.swarm_key, []).append(offer)
         self._publishers[offer] = offer.newest.shared_by
@@ -458,6 +459,7 @@ class Offers:
 
     def _remove(self, rows: Iterable[OfferedManifest]) -> None:
         """Stop offering versions and forget their rows. The caller deletes the rows from the table."""
+        assert_on_event_loop()
         for offer in rows:
             shares = self._by_share[offer.group]
             del shares[offer.share_id][offer.manifest_id]
@@ -639,6 +641,7 @@ class Offers:
 
     def _sync_swarm(self, key: SwarmKey) -> None:
         """Make a swarm and its announcements agree with the rows."""
+        assert_on_event_loop()
         group, manifest_id = key
         offered = {self._share_key(offer): offer for offer in self._listed(key) if self._is_offered(offer)}
         measured = next(iter(offered.values()), None)

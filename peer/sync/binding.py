@@ -26,11 +26,11 @@ from peer.sync.planning.statuses import stale_status
 from peer.sync.publish.divergent import DivergentVersions, reject_withdrawn_files
 from peer.sync.scan.scanner import Scanner
 from peer.sync.state import folder_settings, transitions
-from peer.sync.state.copies import LiveCopy, Transition, WorkingCopies
+from peer.sync.state.copies import WorkingCopies
+from peer.sync.state.live_copy import LiveCopy, Transition
 from peer.tracker.agent import TrackerAgent
 from peer.version_fates import version_key
 from trimaran.errors import ConflictError
-from trimaran.tasks import finish_in_thread
 
 
 @dataclass(eq=False)
@@ -65,7 +65,6 @@ class Binder:
             if copy.base is not None and head.editors != copy.base.editors:
                 self._copies.retry_soon(live, Publish)
             live.apply(transitions.record_listing, head, step.era)
-        self._copies.reindex(live)
         if live.is_saved:
             await self._copies.save(live)
 
@@ -94,10 +93,8 @@ class Binder:
                 live, situation, MergeVersions(0, version_key(base), version_key(base))
             )
         elif base is not None and _continues(other, base):
-            await self._copies.recover_rows(live)
             await self._commit(live, {}, partial(transitions.continue_lost_share, share_id=other.share_id))
         else:
-            await self._copies.recover_rows(live)
             await asyncio.to_thread(reject_withdrawn_files, index, copy)
             rows = await asyncio.to_thread(index.rows, copy)
             live.has_tried_adoption = True
@@ -115,8 +112,7 @@ class Binder:
 
     async def _commit(self, live: LiveCopy, rows: RowChanges, transition: Transition[[]]) -> None:
         """Save a transition together with row changes, and bring the scan and the offers up to date."""
-        async with self._copies.rebinding(live):
-            await finish_in_thread(live.commit, rows, transition)
+        await live.in_thread(live.commit, rows, transition)
         await self._scanner.scan(live)
         await self._offers.refresh(live.copy.group, live.copy.share_id)
 
@@ -141,17 +137,16 @@ class Binder:
         bind = partial(transitions.bind_to_share, head=head, era=era, has_content=manifest is not None)
 
         def save() -> None:
+            live.has_tried_adoption = False
+            if not live.is_saved:
+                live.apply(bind)
+                return
             with live.committing(None, bind) as bound:
                 self._store.index.reassign(
                     bound, ContentScope.LOCAL if manifest is None else ContentScope.GROUP
                 )
 
-        async with self._copies.rebinding(live):
-            live.has_tried_adoption = False
-            if live.is_saved:
-                await finish_in_thread(save)
-            else:
-                live.apply(bind)
+        await live.in_thread(save)
         await self._copies.release(copy.group, previous_share_id)
         await self._offers.refresh(copy.group, head.share_id)
 

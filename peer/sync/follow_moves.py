@@ -23,7 +23,7 @@ from peer.sync.planning import next_version
 from peer.sync.planning.moves import Moves, destination_of, detect_moves
 from peer.sync.private_paths import ignores_of
 from peer.sync.state import transitions
-from peer.sync.state.copies import LiveCopy
+from peer.sync.state.live_copy import LiveCopy
 from peer.sync.state.local_state import Change
 from trimaran.system.durable_files import sync_open_folder
 from trimaran.system.entries import PROCESS_UMASK, Tree, rename_new

@@ -37,7 +37,8 @@ from peer.sync.planning.versions import missing_versions
 from peer.sync.receive.check import FINAL_CODES
 from peer.sync.receive.manifest_search import ManifestSearch
 from peer.sync.state import transitions
-from peer.sync.state.copies import LiveCopy, WorkingCopies
+from peer.sync.state.copies import WorkingCopies
+from peer.sync.state.live_copy import LiveCopy
 from peer.tracker.agent import TrackerAgent
 from peer.tracker.group_view import GroupView
 from peer.version_fates import version_key
@@ -61,6 +62,19 @@ RETRIES_PER_SECOND: Final = 50
 # `OSError` if it fails.
 StepFunctions: TypeAlias = Mapping[type, Callable[[LiveCopy, s.Situation, Any], Awaitable[None]]]
 _compile_patterns: Final = lru_cache(maxsize=256)(Patterns)
+# Every other step begins with the replay of the journal, so that it reads true rows. These may run while the disk is
+# unmounted. They either read no rows, or replay the journal once they have checked the disk.
+_STEPS_BEFORE_REPLAY: Final = (
+    s.Get,
+    s.Update,
+    s.Share,
+    s.Resend,
+    s.Record,
+    s.Rebind,
+    s.Move,
+    s.SetAside,
+    s.Discard,
+)
 
 
 @dataclass(eq=False)
@@ -363,6 +377,8 @@ class Reconciler:
         log.debug("%s: starting %s", copy.label, step)
         try:
             with self._tasks.watchdog.watching(f"the sync of {copy.path}", scope=copy.path):
+                if live.is_saved and not isinstance(step, _STEPS_BEFORE_REPLAY):
+                    await live.in_thread(live.replay_journal)
                 await self._steps[type(step)](live, situation, step)
         except (TrimaranError, OSError) as error:
             self._step_failed(live, step, as_trimaran_error(error))

@@ -32,11 +32,11 @@ from peer.sync.private_paths import saved_scan_options
 from peer.sync.publish.hashing import Hashing
 from peer.sync.scan.scanner import Scanner
 from peer.sync.state import transitions
-from peer.sync.state.copies import LiveCopy, Transition, WorkingCopies
+from peer.sync.state.copies import WorkingCopies
+from peer.sync.state.live_copy import LiveCopy, Transition
 from peer.sync.state.local_state import Change
 from peer.tracker.agent import TrackerAgent
 from trimaran.errors import TrimaranError, UnavailableError
-from trimaran.tasks import finish_in_thread
 
 # How often a new folder tries again to fetch a likely manifest, before it goes on with the other versions.
 ADOPTION_RETRIES: Final = 4
@@ -55,13 +55,12 @@ class Rewinder:
     _hashing: Hashing
 
     async def rewind(self, live: LiveCopy, situation: Situation, step: Rewind) -> None:
-        await self._copies.recover_rows(live)
         await self._scanner.scan(live)
         await self._commit(live, live.local.observation.stale, transitions.recheck)
 
     async def undo_held_changes(self, live: LiveCopy, paths: Collection[str]) -> None:
         """Rewind the paths that the loss guard holds. A file that the user has edited since stays as it is."""
-        await self._copies.recover_rows(live)
+        await live.in_thread(live.replay_journal)  # This is no step, so the reconciler has not done that.
         await self._scanner.scan(live)
         held = {
             path: live.local.observation.held[path] for path in live.local.observation.held.keys() & paths
@@ -79,7 +78,6 @@ class Rewinder:
         rows: RowChanges = {}
         versions: list[t.FileView] = []
         if await asyncio.to_thread(live.copy.exists):
-            await self._copies.recover_rows(live)
             await self._scanner.scan(live)
             if unknown := await asyncio.to_thread(self._paths_without_rows, live, situation.folder):
                 rows, versions = await self._find_in_history(live, situation, unknown)
@@ -101,8 +99,7 @@ class Rewinder:
                 for version in sources:
                     self._offers.mark_files_if_unlisted(copy.group, version)
 
-        async with live.lock:
-            await finish_in_thread(save)
+        await live.in_thread(save)
         await self._scanner.scan(live)
 
     def _paths_without_rows(self, live: LiveCopy, folder: FolderConfig) -> dict[str, Change]:

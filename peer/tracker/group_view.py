@@ -28,7 +28,7 @@ from peer.home.records import GroupKey
 from peer.home.saved_setting import SavedSetting, write_rate_pause
 from peer.home.state_db import StateDatabase
 from peer.tracker.retries import retry_seconds
-from trimaran.tasks import TaskSet, cancel_and_wait
+from trimaran.tasks import TaskSet, assert_on_event_loop, cancel_and_wait
 
 log = logging.getLogger("trimaran.peer.trackers")
 
@@ -90,6 +90,7 @@ class GroupView:
 
     def apply(self, change: ShareChange) -> None:
         """Apply a change. If the view already has a later state of the share, the head stays."""
+        assert_on_event_loop()
         share_id, history = change.share_id, self.history(change.share_id)
         if change.revision > max(self.revision, self._ahead.get(share_id, 0)):
             self._ahead[share_id] = change.revision
@@ -104,6 +105,7 @@ class GroupView:
 
     def replace_all(self, heads: Iterable[t.FileView], revision: int) -> None:
         """Replace the shares with a listing at `revision`, except those that have changed since."""
+        assert_on_event_loop()
         self._ahead = {share_id: ahead for share_id, ahead in self._ahead.items() if ahead > revision}
         listed = {head.share_id: head for head in heads}
         for share_id in [*(self.shares.keys() - listed.keys()), *listed]:
@@ -245,6 +247,7 @@ class GroupViews:
 
     def apply(self, key: GroupKey, head: t.FileView) -> None:
         """Apply the head of a share from a response. Never pass an earlier version."""
+        assert_on_event_loop()
         self.apply_change(key, ShareChange(head.share_id, head.modified_revision, head))
 
     def timeline(self, key: GroupKey) -> int:

@@ -18,7 +18,7 @@ from peer.storage.trash import Trash
 from peer.sync.change_log import subject_of
 from peer.sync.private_paths import database_identities, ignores_of, is_shared
 from peer.sync.state import transitions
-from peer.sync.state.copies import LiveCopy
+from peer.sync.state.live_copy import LiveCopy
 from state_machine.schema.timestamps import rfc3339
 from trimaran.errors import DeniedError, NotFoundError
 from trimaran.reports import SyncFolder
@@ -129,8 +129,7 @@ async def change_files(host: Host, live: LiveCopy, change: Callable[[Trash], Non
     `action` tells the log what the user has done.
     """
     engine = await host.engine()
-    async with live.lock:
-        await asyncio.to_thread(change, engine.trash)
+    await live.in_thread(change, engine.trash)
     log.info("%s: the user has %s", subject_of(live.copy), action)
     await engine.sync.scanner.scan(live)
 

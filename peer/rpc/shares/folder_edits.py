@@ -17,7 +17,7 @@ from peer.storage.trash import Trash, make_trash
 from peer.storage.unsafe_paths import reject_homes
 from peer.sync.private_paths import private_paths_of
 from peer.sync.state import metadata
-from peer.sync.state.copies import LiveCopy
+from peer.sync.state.live_copy import LiveCopy
 from trimaran.errors import (
     ConflictError,
     DeniedError,
@@ -54,8 +54,7 @@ async def save_into(
     await asyncio.to_thread(check_new_path, store, live, target)  # This spares the user a useless upload.
     # The spool is in the metadata directory, so that a partial upload is never published.
     folder = live.synced_folder
-    async with live.lock:
-        await asyncio.to_thread(metadata.prepare, live, folder)
+    await live.in_thread(metadata.prepare, live, folder)
     copy = live.copy
     await asyncio.to_thread(make_trash, copy.storage_root)
     spooled = await spool_upload(

@@ -16,7 +16,7 @@ from peer.storage import sqlite_files
 from peer.storage.store import Store
 from peer.storage.unsafe_paths import first_unsafe_new_path, reject_homes
 from peer.sync.private_paths import private_paths_of
-from peer.sync.state.copies import LiveCopy
+from peer.sync.state.live_copy import LiveCopy
 from trimaran.errors import DeniedError
 
 

@@ -18,7 +18,7 @@ from peer.rpc.shares.versions import read_history
 from peer.storage.store import Store
 from peer.sync.planning.published_losses import state_of, unchanged_in
 from peer.sync.state import transitions
-from peer.sync.state.copies import LiveCopy
+from peer.sync.state.live_copy import LiveCopy
 from trimaran.errors import TrimaranError, UnfinishedError
 
 ATTEMPTS_MAX: Final = 5  # An attempt fails if any device publishes meanwhile.

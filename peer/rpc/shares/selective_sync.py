@@ -14,7 +14,7 @@ from peer.paths import base_name
 from peer.rpc.host import Host, handles
 from peer.rpc.shares.sync import find_folders
 from peer.storage.plan import Selector
-from peer.sync.state.copies import LiveCopy
+from peer.sync.state.live_copy import LiveCopy
 from trimaran.errors import ConflictError, usage_error
 from trimaran.rpc.sync import Sync
 from trimaran.values import exact_pattern

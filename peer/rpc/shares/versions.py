@@ -281,8 +281,7 @@ async def _restore_entry(host: Host, row: TrashRow, folder: Path, path: str) -> 
     elif is_rule_file(path):
         await change_files(host, live, restore_entry, f"restored the ignore file {path!r}")
     else:
-        async with live.lock:
-            await asyncio.to_thread(restore_entry, engine.trash)
+        await live.in_thread(restore_entry, engine.trash)
 
 
 @handles(declared.Trash.empty)

@@ -16,7 +16,7 @@ from peer.rpc.host import Host
 from peer.storage.index import FileStatus, Index
 from peer.storage.unsafe_paths import first_unsafe_path
 from peer.sync.planning.situation import Get, Presence
-from peer.sync.state.copies import LiveCopy
+from peer.sync.state.live_copy import LiveCopy
 from trimaran.reports import Entry, Transfer
 
 # The local state of an entry: absent, up to date, partly downloaded, outdated, or modified locally.

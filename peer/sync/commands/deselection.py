@@ -19,10 +19,9 @@ from peer.sync.change_log import log_paths, subject_of
 from peer.sync.private_paths import ignores_of
 from peer.sync.scan.scanner import Scanner
 from peer.sync.state import metadata, transitions
-from peer.sync.state.copies import LiveCopy
+from peer.sync.state.live_copy import LiveCopy
 from trimaran.errors import ConflictError
 from trimaran.system.entries import Tree
-from trimaran.tasks import finish_in_thread
 
 
 @dataclass(eq=False)
@@ -44,7 +43,7 @@ class Deselection:
         def run() -> list[TrashRow]:
             if metadata.is_disk_unavailable(live.copy, folder):
                 raise errors.folder_missing(live.copy)
-            live.recover()
+            live.replay_journal()
             rows = store.index.rows(live.copy)
             live.apply(transitions.recheck)
             with Tree(live.copy.parent) as tree, self._trash.changing(live.copy.parent):
@@ -64,12 +63,11 @@ class Deselection:
                 "deleted {} on this device only, because the user deselected them",
                 trashed,
             )
-            live.commit(outcome.rows, transitions.recheck)
+            live.commit_update(outcome.rows, transitions.recheck)
             for path, issue in outcome.issues.items():
                 raise ConflictError(f"{path}: {issue.message}", code=issue.code)
             return outcome.trashed
 
-        async with live.lock:
-            trashed = await finish_in_thread(run)
+        trashed = await live.in_thread(run)
         await self._scanner.scan(live)
         return trashed

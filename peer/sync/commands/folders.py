@@ -29,7 +29,8 @@ from peer.sync.exec_hooks.hooks import Hooks
 from peer.sync.planning.situation import Confirm, Presence, RunHook
 from peer.sync.scan.scanner import Scanner
 from peer.sync.state import folder_settings, metadata, relocation, transitions
-from peer.sync.state.copies import LiveCopy, WorkingCopies
+from peer.sync.state.copies import WorkingCopies
+from peer.sync.state.live_copy import LiveCopy
 from peer.sync.state.local_state import LocalState
 from peer.sync.top_level.discovery import TopLevel
 from peer.tracker.agent import TrackerAgent

@@ -34,7 +34,8 @@ from peer.sync.binding import Binder
 from peer.sync.planning.situation import Confirm, Failure, Get, Status, Step, Update
 from peer.sync.receive.job import UpdateResult
 from peer.sync.state import transitions
-from peer.sync.state.copies import LiveCopy, WorkingCopies, result_of_request
+from peer.sync.state.copies import WorkingCopies
+from peer.sync.state.live_copy import LiveCopy, result_of_request
 from peer.sync.top_level.renames import Renames
 from peer.tracker.agent import TrackerAgent
 from trimaran.errors import TrimaranError, UnavailableError

@@ -26,7 +26,8 @@ from peer.sync.commands.folders import Folders
 from peer.sync.planning.situation import Confirm, Publish, Resend, Share
 from peer.sync.publish.share import SharePublisher
 from peer.sync.state import transitions
-from peer.sync.state.copies import LiveCopy, WorkingCopies, result_of_request
+from peer.sync.state.copies import WorkingCopies
+from peer.sync.state.live_copy import LiveCopy, result_of_request
 from peer.sync.top_level.renames import Renames
 from peer.tracker.agent import TrackerAgent
 from trimaran.errors import ConflictError, NotFoundError, TrimaranError, UnavailableError

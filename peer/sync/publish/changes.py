@@ -6,6 +6,7 @@ import asyncio
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass
+from typing import NamedTuple
 
 from cluster.api.device import device_name
 from peer.download.downloads import Downloads
@@ -26,9 +27,16 @@ from peer.sync.publish.loss_guard import LossGuard
 from peer.sync.publish.sender import VersionSender
 from peer.sync.scan.scanner import Scanner
 from peer.sync.state import transitions
-from peer.sync.state.copies import LiveCopy, WorkingCopies
+from peer.sync.state.copies import WorkingCopies
+from peer.sync.state.live_copy import LiveCopy
 from state_machine.schema.lineage import Lineage, next_lineage
-from trimaran.tasks import finish_in_thread
+
+
+class _NextVersion(NamedTuple):
+    manifest: Manifest | None  # None if no version is needed.
+    updates: RowChanges  # The rows to save once it is published. A change that was not accepted has none.
+    carried: set[str]  # The changed paths whose content is not on disk.
+    needs_update: bool  # The rows will differ from the new version, so an update has to follow.
 
 
 @dataclass(eq=False)
@@ -54,7 +62,6 @@ class ChangePublisher:
         """
         folder, head = situation.folder, situation.head
         assert folder is not None
-        await self._copies.recover_rows(live)
         await self._scanner.scan(live, ())  # The files may have changed again since the last scan.
         if live.copy.is_restored:
             return
@@ -70,14 +77,15 @@ class ChangePublisher:
             unavailable_content=live.unavailable_content,
             overdue_paths=live.local.left_out_before(time.monotonic() - self._timings.conflict_seconds),
         )
-        manifest, updates, carried = await asyncio.to_thread(
-            self._build, live, situation, delays, parent, changes, busy, lineage
+        manifest, updates, carried, needs_update = await asyncio.to_thread(
+            self._build, situation, delays, parent, changes, busy, lineage
         )
+        if needs_update:
+            live.apply(transitions.recheck)
         if manifest is None:
             # The content is unchanged, but the rows may have new signatures.
             if updates:
-                async with live.lock:
-                    await finish_in_thread(live.commit, updates, transitions.keep)
+                await live.in_thread(live.commit, updates, transitions.keep)
         else:
             tally = await self._loss_guard.tally_of(live, folder, updates, parent, manifest)
             pending = PendingPublish(
@@ -109,19 +117,14 @@ class ChangePublisher:
 
     def _build(
         self,
-        live: LiveCopy,
         situation: Situation,
         delays: next_version.Delays,
         parent: Manifest | None,
         changes: RowChanges,
         busy: Sequence[BusyPath],
         lineage: Lineage | None,
-    ) -> tuple[Manifest | None, RowChanges, set[str]]:
-        """Return the next manifest, the row updates, and the changed paths that are not on disk. Blocks.
-
-        The manifest is None if no version is needed. Not all `changes` may be accepted, and only the row updates show
-        which were. If an update has to follow, this marks the working copy as incomplete.
-        """
+    ) -> _NextVersion:
+        """Apply the changes to the manifest of the base. Blocks."""
         copy, folder, index = situation.copy, situation.folder, self._store.index
         assert folder is not None
         base = copy.base if parent is not None else None
@@ -143,17 +146,18 @@ class ChangePublisher:
         # The files of a base that has left the history are served again only after an update has checked them.
         is_unlisted = folder.receives and base is not None and not situation.known.is_offered(base)
         lacks_directory = any(row is None and path in after for path, row in updates.items())
-        if carried or is_unlisted or lacks_directory:
-            live.apply(transitions.recheck)
+        needs_update = bool(carried) or is_unlisted or lacks_directory
         # A busy base needs a successor without busy paths, even if the content is the same, so that hooks can run.
         has_settled = base is not None and base.is_busy and not busy
         if after == before and not has_settled:
-            return None, updates, carried
+            return _NextVersion(None, updates, carried, needs_update)
         if parent is None or parent.kind == "file" or copy.top in subtrees:
             manifest = build_manifest(copy, after, busy)
         else:
             manifest = shareable(copy, lambda: next_version.next_manifest(parent, before, after, busy))
-        return manifest.stamped(parent, lineage.stamp) if lineage else manifest, updates, carried
+        if lineage is not None:
+            manifest = manifest.stamped(parent, lineage.stamp)
+        return _NextVersion(manifest, updates, carried, needs_update)
 
 
 def _busy_paths(live: LiveCopy, folder: FolderConfig, parent: Manifest | None) -> Sequence[BusyPath]:

@@ -22,7 +22,8 @@ from peer.sync.planning.divergence import Side, author_label, merge_folders
 from peer.sync.planning.situation import MergeVersions, Situation
 from peer.sync.publish.hashing import shareable
 from peer.sync.publish.sender import VersionSender
-from peer.sync.state.copies import LiveCopy, WorkingCopies
+from peer.sync.state.copies import WorkingCopies
+from peer.sync.state.live_copy import LiveCopy
 from peer.version_fates import may_be_lost, must_check_before_republishing, precedes_withdrawals
 from state_machine.schema.lineage import next_lineage
 
@@ -39,7 +40,6 @@ class DivergentVersions:
         """Publish a version that includes two others, and make it the base."""
         copy, head = live.copy, situation.head
         versions = situation.version(step.ours), situation.version(step.theirs)
-        await self._copies.recover_rows(live)
         ours, theirs = [
             Side(await self._downloads.manifest_of(version), version.lineage, author_label(version))
             for version in versions

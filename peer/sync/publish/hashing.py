@@ -24,7 +24,7 @@ from peer.storage.tree_walk import Scan, ScannedFile, raise_for_issues
 from peer.sync.planning import next_version
 from peer.sync.planning.next_version import Tree
 from peer.sync.publish.capture import Capturer
-from peer.sync.state.copies import LiveCopy
+from peer.sync.state.live_copy import LiveCopy
 from trimaran.errors import ConflictError, DeniedError, UsageError
 from trimaran.reports import Progress, State
 from trimaran.tasks import cancel_and_wait

@@ -28,7 +28,8 @@ from peer.sync.planning.losses import is_mass_loss, is_mass_revert, recent_talli
 from peer.sync.planning.published_losses import losses_between, unchanged_in, with_later_loss
 from peer.sync.scan.scanner import Scanner
 from peer.sync.state import transitions
-from peer.sync.state.copies import LiveCopy, WorkingCopies
+from peer.sync.state.copies import WorkingCopies
+from peer.sync.state.live_copy import LiveCopy
 
 
 @dataclass(eq=False)

@@ -21,7 +21,8 @@ from peer.sync import errors
 from peer.sync.planning.losses import is_mass_deletion
 from peer.sync.private_paths import ignores_of
 from peer.sync.state import folder_settings
-from peer.sync.state.copies import LiveCopy, WorkingCopies
+from peer.sync.state.copies import WorkingCopies
+from peer.sync.state.live_copy import LiveCopy
 from peer.tracker.agent import TrackerAgent
 from peer.version_fates import version_key
 from state_machine.schema.names import is_key_user

@@ -34,13 +34,14 @@ from peer.sync.publish.retention import Retention
 from peer.sync.scan.comparison import is_behind_link
 from peer.sync.scan.scanner import Scanner
 from peer.sync.state import transitions
-from peer.sync.state.copies import LiveCopy, WorkingCopies
+from peer.sync.state.copies import WorkingCopies
+from peer.sync.state.live_copy import LiveCopy
 from peer.sync.state.relocation import advance_marker
 from peer.tracker.agent import TrackerAgent
 from peer.version_fates import has_withdrawal_since
 from state_machine import limits
 from trimaran.errors import TrimaranError
-from trimaran.tasks import finish_even_if_cancelled, finish_in_thread
+from trimaran.tasks import finish_even_if_cancelled
 
 # Operating systems write changed files to the disk within about half a minute. Younger files need an fsync.
 UNSYNCED_SECONDS: Final = 120.0
@@ -72,8 +73,7 @@ class VersionSender:
         """
         copy = live.copy
         await asyncio.to_thread(self._store.save_manifest, manifest)
-        async with live.lock:
-            await finish_in_thread(advance_marker, live)
+        await live.in_thread(advance_marker, live)
         history = live.view.history(copy.share_id) or ()
         if pending.is_automatic and len(history) > limits.AUTOMATIC_VERSIONS_RETAINED:
             redundant = await asyncio.to_thread(self._retention.redundant_stamps, history)
@@ -137,8 +137,7 @@ class VersionSender:
 
         async def record() -> None:
             await self._offers.offer(copy.group, version, manifest)
-            async with self._copies.rebinding(live):
-                await asyncio.to_thread(save)
+            await live.in_thread(save)
             if previous_share_id != version.share_id:
                 await self._copies.release(copy.group, previous_share_id)
             # A new working copy has only these rows. They are unverified if the response to its publish was lost.
@@ -197,7 +196,6 @@ class VersionSender:
             await self._copies.save_or_forget(live)
             return
 
-        await self._copies.recover_rows(live)  # An update may have failed while the version was pending.
         if pending.is_merge:
             await self.record_merge(live, step.version, manifest)
             return

@@ -33,7 +33,8 @@ from peer.sync.publish.sender import VersionSender
 from peer.sync.publish.spooled import SpooledFiles
 from peer.sync.scan.scanner import Scanner
 from peer.sync.state import folder_settings, transitions
-from peer.sync.state.copies import LiveCopy, WorkingCopies
+from peer.sync.state.copies import WorkingCopies
+from peer.sync.state.live_copy import LiveCopy
 from peer.tracker.agent import TrackerAgent
 from state_machine.schema.lineage import next_lineage
 from trimaran.errors import ConflictError, ErrorDocument, TrimaranError, UnavailableError

@@ -16,7 +16,8 @@ from peer.storage.index import ContentScope
 from peer.storage.store import Store
 from peer.storage.trash import Trash
 from peer.sync.state import transitions
-from peer.sync.state.copies import LiveCopy, WorkingCopies
+from peer.sync.state.copies import WorkingCopies
+from peer.sync.state.live_copy import LiveCopy
 from peer.sync.top_level.renames import Renames
 from trimaran.errors import TrimaranError
 from trimaran.spool import is_saved_as, numbered_name

@@ -9,7 +9,8 @@ from peer.sync.exec_hooks.hooks import Hooks
 from peer.sync.planning.situation import Presence, RunHook, Situation
 from peer.sync.scan.scanner import Scanner
 from peer.sync.state import transitions
-from peer.sync.state.copies import LiveCopy, WorkingCopies
+from peer.sync.state.copies import WorkingCopies
+from peer.sync.state.live_copy import LiveCopy
 from trimaran.errors import TrimaranError
 
 log = logging.getLogger("trimaran.peer.sync")

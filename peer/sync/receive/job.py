@@ -14,7 +14,7 @@ from peer.paths import covering_path
 from peer.storage.index import Row, TrashRow
 from peer.storage.plan import Plan, Policy, TargetEntry
 from peer.sync.change_log import subject_of
-from peer.sync.state.copies import LiveCopy
+from peer.sync.state.live_copy import LiveCopy
 from peer.version_fates import may_reuse_files
 from trimaran.formatting import format_names
 

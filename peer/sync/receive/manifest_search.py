@@ -15,7 +15,8 @@ from peer.download.errors import UNUSABLE_MANIFEST_CODES
 from peer.sharing.fetcher import HEDGE_SECONDS, RETRY_SECONDS_MIN, FetchRequest
 from peer.sync.failures import as_trimaran_error, status_after
 from peer.sync.planning.situation import Status
-from peer.sync.state.copies import LiveCopy, WorkingCopies
+from peer.sync.state.copies import WorkingCopies
+from peer.sync.state.live_copy import LiveCopy
 from peer.tracker.agent import TrackerAgent
 from peer.version_fates import has_withdrawal_since, version_key
 from trimaran.errors import TrimaranError

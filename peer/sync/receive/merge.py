@@ -102,7 +102,7 @@ class Merger:
         reject_homes(self._store.home.folder, Path(copy.path), folders)
         if job.request is not None:
             copy.parent.mkdir(parents=True, exist_ok=True)
-        job.live.recover()
+        job.live.replay_journal()
         rows = self._store.index.rows_around(copy, subtrees)
         if rows and job.policy is Policy.MERGE and not copy.exists():
             raise errors.folder_missing(copy)  # A merge must not bring back what the user has deleted.

@@ -216,7 +216,9 @@ class Placer:
             live.apply(transitions.add_database_copies, database_identities(live.copy, shared))
         # The files have changed even if their rows cannot be saved. The journal then has the rows.
         live.apply(transitions.advance_base, job.version, None, issues)
-        live.commit(outcome.rows, transitions.advance_base, job.version, job.outstanding_paths(work), issues)
+        live.commit_update(
+            outcome.rows, transitions.advance_base, job.version, job.outstanding_paths(work), issues
+        )
 
     async def _finish(self, job: UpdateJob, work: Work, outcome: Outcome) -> None:
         """Scan the changed paths, and end the update. Raises `TrimaranError` if some paths could not be written."""

@@ -33,10 +33,10 @@ from peer.sync.receive.merge import Merger
 from peer.sync.receive.place import Placer
 from peer.sync.scan.scanner import Scanner
 from peer.sync.state import metadata, transitions
-from peer.sync.state.copies import LiveCopy, WorkingCopies
+from peer.sync.state.copies import WorkingCopies
+from peer.sync.state.live_copy import LiveCopy
 from trimaran.errors import ConflictError, TrimaranError
 from trimaran.system.file_systems import file_system_id
-from trimaran.tasks import finish_in_thread
 
 # The errors which suggest that a disk was unmounted or disconnected.
 _DISK_AWAY: Final = (errno.ENOENT, errno.ENOTDIR, errno.EIO, errno.ESTALE, errno.ENOTCONN, errno.ENODEV)
@@ -100,13 +100,11 @@ class Receiver:
             if (folder := live.synced_folder) is None or not folder.check:
                 self._copies.reject_checked_mirror(live.copy.path)
             await self._require_folder(job)
-            async with live.lock:
-                await finish_in_thread(self._prepare_metadata, job, folder)
+            await live.in_thread(self._prepare_metadata, job, folder)
             # An update to the same version completes an interrupted switch by itself.
             switch = live.copy.staging.switch if live.copy.staging else None
             if switch is not None and switch.version.version_id != job.version.version_id:
-                async with live.lock:
-                    await finish_in_thread(self._recover_switch, live)
+                await live.in_thread(self._recover_switch, live)
             async with self._downloads.open(
                 live.copy.group,
                 job.version,
@@ -146,7 +144,7 @@ class Receiver:
 
         Its hook then runs, even if the check rejects the newer version.
         """
-        live.recover()
+        live.replay_journal()
         inode = None
         with suppress(FileNotFoundError):
             inode = Signature.from_stat(os.lstat(live.copy.path)).inode

@@ -32,10 +32,11 @@ from peer.sync.change_log import log_unpublishable
 from peer.sync.planning.situation import Presence
 from peer.sync.scan.comparison import Comparison, files_as_recorded
 from peer.sync.state import transitions
-from peer.sync.state.copies import LiveCopy, WorkingCopies
+from peer.sync.state.copies import WorkingCopies
+from peer.sync.state.live_copy import LiveCopy
 from peer.sync.state.local_state import Observation
 from peer.sync.state.relocation import check_marker
-from trimaran.tasks import AsyncCallback, finish_in_thread, wait_for_event
+from trimaran.tasks import AsyncCallback, assert_on_event_loop, finish_in_thread, wait_for_event
 
 PAUSE_SECONDS_MAX: Final = 3600.0
 COPIES_PER_JOB: Final = 100  # Handing a job to a thread costs more than scanning a small working copy.
@@ -82,6 +83,7 @@ class Scanner:
         Calls are merged into one scan, which starts at the earliest requested time. Without paths, the scan
         checks again what is already known to have changed.
         """
+        assert_on_event_loop()
         if live not in self._scheduled:
             self._scheduled[live], path = _ScheduledScan(), live.copy.path
             self._tasks.supervise(f"the scan of {path}", partial(self._run_scheduled_scans, live), scope=path)

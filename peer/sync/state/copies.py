@@ -12,212 +12,50 @@ import logging
 import math
 import os
 import secrets
-import threading
 import time
 from bisect import bisect_left, insort
-from collections.abc import AsyncIterator, Callable, Collection, Iterator, Mapping
-from contextlib import asynccontextmanager, contextmanager
-from dataclasses import dataclass, field
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Concatenate, ParamSpec, TypeAlias
+from typing import NamedTuple, TypeAlias
 
 from msgspec.structs import replace
 
 from cluster.api import types as t
-from peer.download.download import Download
 from peer.download.downloads import Downloads
-from peer.home.records import FolderConfig, GetRequest, GroupKey, PathIssue, ShareRequest, WorkingCopy
-from peer.paths import may_overlap, parent_of, path_in_share
+from peer.home.records import FolderConfig, GroupKey, PathIssue, ShareRequest, WorkingCopy
+from peer.paths import may_overlap, path_in_share
 from peer.sharing.offers import Offers
-from peer.storage.index import RowChanges
 from peer.storage.plan import Selector
 from peer.storage.store import Store
-from peer.storage.updates.recovery import recover
 from peer.sync import errors
-from peer.sync.change_log import log_paths, subject_of
-from peer.sync.planning.situation import DiskState, Failure, Presence, Status, Step
+from peer.sync.planning.situation import DiskState, Presence
 from peer.sync.state import transitions
-from peer.sync.state.local_state import LocalState
+from peer.sync.state.live_copy import LiveCopy
 from peer.tracker.agent import TrackerAgent
-from peer.tracker.group_view import GroupView, GroupViews
-from peer.version_fates import VersionKey
-from trimaran.errors import ConflictError, TrimaranError
-from trimaran.reports import OnProgress
+from trimaran.errors import ConflictError
 from trimaran.system.entries import remove_tree
-from trimaran.tasks import KeyedLocks, TaskSet, finish_in_thread
+from trimaran.tasks import KeyedLocks, TaskSet, assert_on_event_loop, finish_in_thread
 
 log = logging.getLogger("trimaran.peer.sync")
 
-P = ParamSpec("P")
-Transition: TypeAlias = Callable[Concatenate[WorkingCopy, P], WorkingCopy]
-
-
-@dataclass(eq=False)
-class LiveCopy:
-    """A working copy in the running daemon. Nothing here outlasts a restart, except `copy`."""
-
-    _copy: WorkingCopy
-    _records: dict[int, WorkingCopy]  # See `WorkingCopies.records`.
-    _store: Store
-    _views: GroupViews
-    _folders: Mapping[tuple[GroupKey, str], FolderConfig]
-    # Whether `copy` is in the database. A synced folder creates a working copy in memory for each share, and
-    # saves it only when there is something to remember, such as a download that has begun.
-    is_saved: bool = False
-    # Held while the files or their index rows are compared or changed. It is not reentrant.
-    lock: asyncio.Lock = field(default_factory=asyncio.Lock)
-    local: LocalState = field(default_factory=LocalState)  # The results of the latest scans.
-    has_tried_adoption: bool = False  # Set when the `Adopt` step need not run again.
-    searches: dict[VersionKey, asyncio.Task[None]] = field(default_factory=dict)  # For missing manifests.
-    unavailable: dict[VersionKey, Status] = field(default_factory=dict)  # Why some of them have not arrived.
-    # The hashes of the files that the last download still lacked, if no peer was sending any of them when it ended.
-    unavailable_content: Collection[bytes] = ()
-
-    step: Step | None = None  # The step that `task` runs.
-    task: asyncio.Task[None] | None = None
-    is_step_cancelled: bool = False  # Unlike `task.cancelling()`, this is false while a timeout expires.
-    started_at: float = 0.0  # The monotonic time at which `step` started.
-    download: Download | None = None  # The download of the running step, if it has one.
-    claimed_bytes: int = 0  # The part of the folder's quota that the running download will use.
-    failures: dict[type, Failure] = field(default_factory=dict)  # The latest failure of each type of step.
-    logged_code: str = ""  # The code of the status that the log has last given.
-    # Rises when a download is cut off before it has received anything, and falls otherwise.
-    interruptions: int = 0
-    busy_head: tuple[int, float] = (0, 0.0)  # The id of the latest busy head, and when it was first seen.
-    has_open_staging: bool = False  # The staging folder may be open, so `close_staging` has to flush it.
-    timer: asyncio.TimerHandle | None = None  # Runs the planner again.
-    suspensions: int = 0  # The number of active `suspended` blocks. No step starts unless it is 0.
-
-    # The result of `copy.request`, or its `TrimaranError`. It is cancelled if the request is withdrawn.
-    outcome: asyncio.Future[Any] | None = None
-    listeners: list[OnProgress] = field(default_factory=list)  # One for each command that waits.
-
-    # Threads make transitions too. `_apply_lock` is never held during I/O, so the event loop may take it.
-    _apply_lock: threading.Lock = field(default_factory=threading.Lock)
-    save_lock: threading.Lock = field(default_factory=threading.Lock)  # Keeps a save from undoing a commit.
-
-    @property
-    def copy(self) -> WorkingCopy:
-        """The current record. It is immutable, so read this property again after a transition or an `await`."""
-        return self._copy
-
-    def apply(self, transition: Transition[P], *arguments: P.args, **options: P.kwargs) -> None:
-        """Make one of the `transitions` in memory. It becomes durable with the next save or commit."""
-        with self._apply_lock:
-            self._copy = transition(self._copy, *arguments, **options)
-            if self._copy.id in self._records:
-                self._records[self._copy.id] = self._copy
-
-    def commit(
-        self, rows: RowChanges | None, transition: Transition[P], *arguments: P.args, **options: P.kwargs
-    ) -> None:
-        """Save a transition together with changes to the rows, and then apply it. Blocks.
-
-        Unless `rows` is None, this discards the journal, so call `recover` first. The caller holds `lock`. After an
-        `OSError`, nothing has changed.
-        """
-        with self.committing(rows, transition, *arguments, **options):
-            pass
-
-    @contextmanager
-    def committing(
-        self, rows: RowChanges | None, transition: Transition[P], *arguments: P.args, **options: P.kwargs
-    ) -> Iterator[WorkingCopy]:
-        """Like `commit`, with a block that gets the new record and writes in the same transaction."""
-        with self.save_lock:
-            with self._store.database.transaction(len(rows or ())):
-                changed = transition(self._copy, *arguments, **options)
-                self._store.database.put_copy(changed)
-                if rows is not None:
-                    self._store.index.apply_row_changes(changed, rows)
-                yield changed
-            # The event loop may have made another transition meanwhile, which `changed` lacks.
-            self.apply(transition, *arguments, **options)
-            self.is_saved = True
-
-    def recover(self) -> None:
-        """Replay the journal of an interrupted update, and have the next scan check its paths. Blocks."""
-        paths = recover(self.copy, self._store)
-        self.local.unreported |= paths
-        event = "an interrupted update may have added, replaced or deleted {} to match the group"
-        log_paths(subject_of(self.copy), event, paths)
-
-    @property
-    def view(self) -> GroupView:
-        return self._views.get(self.copy.group)
-
-    @property
-    def head(self) -> t.FileView | None:
-        """The current version of the share, or None if the group view does not list the share."""
-        return self.view.shares.get(self.copy.share_id)
-
-    @property
-    def name(self) -> str:
-        """The share's name in the group view, or else its saved name, which lags behind a rename."""
-        return (self.head or self.copy).name
-
-    @property
-    def own_folder(self) -> FolderConfig | None:
-        """The synced folder that consists of this working copy alone, if there is one."""
-        folder = self._folders.get((self.copy.group, self.copy.path))
-        return folder if folder and folder.is_single_share and folder.name == self.copy.synced_as else None
-
-    @property
-    def group_folder(self) -> FolderConfig | None:
-        """The group folder that has this working copy as an entry, if there is one."""
-        folder = self._folders.get((self.copy.group, parent_of(self.copy.path) or "/"))
-        if folder is None or folder.is_single_share or self.copy.has_own_name or self.own_folder:
-            return None
-        return folder
-
-    @property
-    def synced_folder(self) -> FolderConfig | None:
-        """The folder as the user configured it. `WorkingCopies.effective_folder` has the mode that applies."""
-        return self.own_folder or self.group_folder
-
-    def is_nested_in(self, folder: FolderConfig) -> bool:
-        """Whether this is an entry of a group folder that its own synced folder now updates."""
-        own = self.own_folder
-        is_entry = folder.is_group_folder and str(self.copy.parent) == folder.path
-        return is_entry and own is not None and own.receives and own.group == folder.group
-
-    @property
-    def has_unfinished_download(self) -> bool:
-        copy = self.copy
-        return bool(copy.staging or copy.is_paused or self.download or isinstance(copy.request, GetRequest))
-
-    @property
-    def has_queued_share(self) -> bool:
-        request = self.copy.request
-        return isinstance(request, ShareRequest) and request.is_queued and request.error is None
-
-    def expect_outcome(self) -> asyncio.Future[Any]:
-        """Return the future that all commands waiting for the request share, creating it if necessary."""
-        if self.outcome is None or self.outcome.done():
-            self.outcome = asyncio.get_running_loop().create_future()
-        return self.outcome
-
-    def cancel_step(self) -> None:
-        """Cancel the running step, but only once, because a second cancellation would cut off its cleanup."""
-        if self.task and not self.is_step_cancelled:
-            self.is_step_cancelled = self.task.cancel()
-
-    def finish_request(self, outcome: object) -> None:
-        """Wake the waiting commands with a result or a `TrimaranError`. `copy.request` stays set."""
-        future, self.outcome = self.outcome, None
-        if future is not None and not future.done():
-            future.set_result(outcome)
-
 
 HeldPaths: TypeAlias = Mapping[LiveCopy, Mapping[str, PathIssue]]
+
+
+class _Listing(NamedTuple):
+    """The path, with a trailing slash, and the keys under which a working copy can be looked up."""
+
+    path: str
+    keys: Sequence[tuple[object, object]]
 
 
 @dataclass(eq=False)
 class WorkingCopies:
     """Holds the working copies and synced folders, with lookups by id, share, name and path.
 
-    After changing the path, the name or the share id of a working copy, call `reindex`. Methods that save raise
-    `OSError` if the disk is full.
+    Use it only on the event loop. Methods that save raise `OSError` if the disk is full.
     """
 
     _agent: TrackerAgent
@@ -245,8 +83,7 @@ class WorkingCopies:
         # Each working copy is listed under two keys: (`GroupKey`, share id) and (group name, share name).
         self._by_key: dict[tuple[object, object], list[LiveCopy]] = {}
         self._paths: list[tuple[str, int]] = []  # Sorted pairs of a path with a trailing slash, and an id.
-        # The path and the keys under which each id is listed, so that `reindex` can remove the old entries.
-        self._indexed: dict[int, tuple[str, list[tuple[object, object]]]] = {}
+        self._listings: dict[int, _Listing] = {}  # By id.
 
     def __iter__(self) -> Iterator[LiveCopy]:
         return iter(list(self.by_id.values()))
@@ -347,7 +184,8 @@ class WorkingCopies:
         for copy in await asyncio.to_thread(self._store.database.copies):
             if copy.user != self._agent.records_owner:
                 continue
-            live = LiveCopy(copy, self.records, self._store, self._agent.views, self.folders, is_saved=True)
+            live = self._new_live_copy(copy)
+            live.is_saved = True
             if isinstance(copy.request, ShareRequest) and not copy.request.is_queued:
                 live.apply(transitions.end_request)  # Its command has ended with the previous daemon.
             self.add(live)
@@ -356,6 +194,7 @@ class WorkingCopies:
 
     def put_folder(self, folder: FolderConfig) -> None:
         """Register a synced folder, or its new settings, in memory."""
+        assert_on_event_loop()
         self.folders[folder.group, folder.path] = folder
         self.folders_changed.set()
         self.watcher_ready.clear()
@@ -372,46 +211,48 @@ class WorkingCopies:
             share_id=head.share_id if head else 0,
             era=self._agent.views.get(group).era if head else 0,
         )
-        live = LiveCopy(copy, self.records, self._store, self._agent.views, self.folders)
+        live = self._new_live_copy(copy)
         live.local.disk = DiskState(presence=Presence.PRESENT)  # Without files, it needs no first scan.
         self.add(live)
         return live
+
+    def _new_live_copy(self, copy: WorkingCopy) -> LiveCopy:
+        return LiveCopy(
+            copy, self.records, self._store, self._agent.views, self.folders, self._update_lookups
+        )
 
     def add(self, live: LiveCopy) -> None:
         """Register a working copy in memory, and mark it as dirty. This does not save it."""
         self.by_id[live.copy.id], self.records[live.copy.id] = live, live.copy
         self._agent.join_group(live.copy.group.name)
-        self.reindex(live)
+        self._update_lookups(live)
+        self.mark_dirty(live)
 
-    def reindex(self, live: LiveCopy) -> None:
-        """Update the lookups for a changed or removed working copy. A changed one is also marked as dirty."""
+    def _update_lookups(self, live: LiveCopy) -> None:
+        """List a working copy under its current path, name and share id, unless it has been forgotten."""
+        assert_on_event_loop()
         copy = live.copy
-        if (previous := self._indexed.pop(copy.id, None)) is not None:
-            del self._paths[bisect_left(self._paths, (previous[0], copy.id))]
-            for key in previous[1]:
+        listing = None
+        if live in self:
+            keys = [(copy.group, copy.share_id), (copy.group.name, copy.name)]
+            listing = _Listing(copy.path.rstrip("/") + "/", keys)
+        if listing == self._listings.get(copy.id):
+            return
+        if (previous := self._listings.pop(copy.id, None)) is not None:
+            del self._paths[bisect_left(self._paths, (previous.path, copy.id))]
+            for key in previous.keys:
                 self._by_key[key].remove(live)
                 if not self._by_key[key]:
                     del self._by_key[key]
-        if live in self:
-            path, keys = self._indexed[copy.id] = (
-                copy.path.rstrip("/") + "/",
-                [(copy.group, copy.share_id), (copy.group.name, copy.name)],
-            )
-            insort(self._paths, (path, copy.id))
-            for key in keys:
+        if listing is not None:
+            self._listings[copy.id] = listing
+            insort(self._paths, (listing.path, copy.id))
+            for key in listing.keys:
                 self._by_key.setdefault(key, []).append(live)
             self.mark_dirty(live)
 
-    @asynccontextmanager
-    async def rebinding(self, live: LiveCopy) -> AsyncIterator[None]:
-        """Lock a working copy for a block that may change its share, and update the lookups afterwards."""
-        async with live.lock:
-            try:
-                yield
-            finally:
-                self.reindex(live)
-
     def mark_dirty(self, live: LiveCopy) -> None:
+        assert_on_event_loop()
         self.dirty[live] = None
         self.has_dirty.set()
 
@@ -509,7 +350,7 @@ class WorkingCopies:
             if live not in self:
                 return
             del self.by_id[copy.id]
-            self.reindex(live)
+            self._update_lookups(live)
             try:
                 if live.is_saved:
                     await finish_in_thread(self._store.database.delete_copy, copy)
@@ -539,25 +380,16 @@ class WorkingCopies:
 
         def delete() -> None:
             if copy.parent.is_dir():
-                live.recover()
+                live.replay_journal()
             remove_tree(path)
 
         await self._downloads.close_staging(path, syncs=False)
-        async with live.lock:
-            await finish_in_thread(delete)
+        await live.in_thread(delete)
         self._store.stagings.pop(str(path), None)
         live.apply(transitions.end_download)
         live.has_open_staging = False
         await (self.save(live) if keeps_copy else self.save_or_forget(live))
         self._tasks.start(self._offers.refresh(copy.group, copy.share_id))
-
-    async def recover_rows(self, live: LiveCopy) -> None:
-        """Replay the journal of an interrupted update into the rows. Raises `OSError`.
-
-        Call this before saving any rows, because saving them discards the journal.
-        """
-        async with live.lock:
-            await finish_in_thread(live.recover)
 
     async def forget_excluded_deletions(
         self, live: LiveCopy, folder: FolderConfig, *, new_top: str = ""
@@ -577,7 +409,7 @@ class WorkingCopies:
             return not any(os.path.lexists(copy.parent / top / path_in_share(path)) for top in tops)
 
         def forget() -> None:
-            live.recover()  # Saving rows would discard the journal of an interrupted update.
+            live.replay_journal()
             deleted = [
                 path
                 for path, row in index.iter_rows(copy)
@@ -591,14 +423,4 @@ class WorkingCopies:
                     dict.fromkeys(deleted), transitions.recheck if folder.receives else transitions.keep
                 )
 
-        async with live.lock:
-            await finish_in_thread(forget)
-
-
-def result_of_request(live: LiveCopy, outcome: asyncio.Future[Any]) -> Any:
-    """Return the result of a request whose `outcome` is done, or raise its `TrimaranError`."""
-    if outcome.cancelled():
-        raise errors.cancelled(live.copy)
-    if isinstance(result := outcome.result(), TrimaranError):
-        raise result
-    return result
+        await live.in_thread(forget)

@@ -20,6 +20,7 @@ from peer.storage.ignores import is_rule_file
 from peer.storage.index import Row, RowChanges, Signature
 from peer.storage.tree_walk import ScannedFile
 from peer.sync.planning.situation import DiskState, Presence
+from trimaran.tasks import assert_on_event_loop
 
 T = TypeVar("T")
 # What is now at a changed path: a file or link, `FOLDER_ROW` for a directory, or None if it was deleted.
@@ -114,6 +115,7 @@ class LocalState:
         `busy_timeout_seconds`. Ready changes may still be delayed to keep related changes in one version.
         `now` is monotonic.
         """
+        assert_on_event_loop()
         before, self.observation = (
             self.observation,
             replace(found, row_updates={}, remembered=None, has_unread=False),
@@ -159,6 +161,7 @@ class LocalState:
 
     def forget_published(self, rows: RowChanges) -> list[str]:
         """Drop the new paths that these saved rows describe exactly, and return the others, which need a scan."""
+        assert_on_event_loop()
         changes, remaining = dict(self.observation.changes), []
         for path, row in rows.items():
             change = changes.get(path)

@@ -15,8 +15,8 @@ from pathlib import Path
 from peer.home.records import FolderConfig, MetadataPlace, WorkingCopy
 from peer.paths import METADATA_FOLDER, staging_name
 from peer.sync.state import transitions
-from peer.sync.state.copies import LiveCopy
 from peer.sync.state.folder_settings import has_content
+from peer.sync.state.live_copy import LiveCopy
 from trimaran.system.ownership import make_own_folder
 
 

@@ -25,7 +25,7 @@ from peer.storage.index import Index, Signature
 from peer.storage.store import Store
 from peer.storage.updates.file_modes import stores_executable_bit
 from peer.sync.state import transitions
-from peer.sync.state.copies import LiveCopy
+from peer.sync.state.live_copy import LiveCopy
 from trimaran.system.durable_files import write_durably
 from trimaran.system.entries import remove_tree
 
@@ -43,7 +43,7 @@ def check_marker(index: Index, live: LiveCopy) -> bool:
     if (marker := _writable_marker(live)) is None:
         return False
     if is_restored := _is_outdated(live, marker):
-        live.recover()
+        live.replay_journal()
         live.commit(dict.fromkeys(_differing_paths(index, live.copy)), transitions.note_restore)
     if (
         is_restored

@@ -27,7 +27,8 @@ from peer.sync.planning.statuses import FOLDER_PAUSED, STARTING, SYNCED_ELSEWHER
 from peer.sync.planning.targets import why_mode_is_unsupported
 from peer.sync.planning.versions import has_version
 from peer.sync.reconciler import Reconciler
-from peer.sync.state.copies import LiveCopy, WorkingCopies
+from peer.sync.state.copies import WorkingCopies
+from peer.sync.state.live_copy import LiveCopy
 from peer.sync.status.questions import QUESTIONS, open_questions
 from peer.sync.status.reporter import Reporter
 from peer.sync.status.transfers import known_state

@@ -22,7 +22,8 @@ from peer.sync import errors
 from peer.sync.planning.situation import Presence, Status
 from peer.sync.planning.versions import has_version
 from peer.sync.reconciler import Reconciler
-from peer.sync.state.copies import LiveCopy, WorkingCopies
+from peer.sync.state.copies import WorkingCopies
+from peer.sync.state.live_copy import LiveCopy
 from peer.tracker.agent import TrackerAgent
 from peer.version_fates import version_key
 from trimaran.formatting import format_names

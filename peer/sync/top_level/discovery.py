@@ -16,7 +16,8 @@ from peer.home.records import FolderConfig, GroupKey
 from peer.paths import METADATA_FOLDER
 from peer.sync.scan.scanner import Scanner
 from peer.sync.state import transitions
-from peer.sync.state.copies import LiveCopy, WorkingCopies
+from peer.sync.state.copies import WorkingCopies
+from peer.sync.state.live_copy import LiveCopy
 from peer.sync.state.local_state import LocalState
 from peer.tracker.agent import TrackerAgent
 from peer.tracker.group_view import GroupView

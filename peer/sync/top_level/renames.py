@@ -23,7 +23,8 @@ from peer.sync.planning.situation import Move, SetAside, Situation
 from peer.sync.private_paths import require_safe_name
 from peer.sync.scan.scanner import Scanner
 from peer.sync.state import folder_settings, transitions
-from peer.sync.state.copies import LiveCopy, WorkingCopies
+from peer.sync.state.copies import WorkingCopies
+from peer.sync.state.live_copy import LiveCopy
 from peer.sync.state.metadata import is_disk_unavailable
 from trimaran.errors import ConflictError, TrimaranError
 from trimaran.system.durable_files import sync_open_folder
@@ -101,12 +102,12 @@ class Renames:
             is_deleted = not copy.exists() and not os.path.lexists(copy.parent / name)
             if folder is not None and is_deleted:
                 return False
-            live.recover()
+            live.replay_journal()
             has_file = any(any(unchanged_entries(copy, self._store, top)) for top in (copy.top, name))
             return not has_file and (self._store.index.has_rows(copy) or os.path.lexists(copy.parent / name))
 
         await self._scanner.scan(live)  # This updates the signatures by which the files are recognized.
-        if await asyncio.to_thread(is_lost):
+        if await live.in_thread(is_lost):
             await copies.discard_download(live)
             await copies.forget(live)
         else:
@@ -142,7 +143,6 @@ class Renames:
             async with live.lock:
                 await asyncio.to_thread(rename)
                 live.apply(transitions.rename, name)  # The files have moved, even if that cannot be saved.
-                self._copies.reindex(live)
                 if live.is_saved:
                     await asyncio.to_thread(save)
 

@@ -6,8 +6,7 @@ import asyncio
 import errno
 import socket
 import time
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 from typing import Any
 from unittest.mock import AsyncMock, Mock
@@ -20,7 +19,7 @@ from peer.chunks import blake3_digest
 from peer.download.downloads import Downloads
 from peer.manifest import FileEntry, Manifest
 from peer.sync.publish.sender import VersionSender
-from peer.sync.state.copies import LiveCopy, WorkingCopies
+from peer.sync.state.live_copy import LiveCopy
 from state_machine import limits
 from state_machine.state.idempotency_cache import IdempotencyCache
 from testkit.files import arrives, read, write
@@ -717,19 +716,20 @@ async def test_a_share_that_is_lost_while_a_device_binds_to_it_does_not_count_as
     await ana.sync.add(SHARE, write(directory_of(ana), plan="monday"))
     await until_current(ana)
     await ana.stop()
-    rebinding, is_restored = WorkingCopies.rebinding, asyncio.Event()
+    in_thread, is_restored = LiveCopy.in_thread, asyncio.Event()
 
-    @asynccontextmanager
-    async def restore_first(copies: WorkingCopies, live: LiveCopy) -> AsyncIterator[None]:
-        monkeypatch.setattr(WorkingCopies, "rebinding", rebinding)
+    async def restore_first(live: LiveCopy, work: Callable[[], None]) -> None:
+        """Restore the trackers just before the working copy is bound to its share."""
+        monkeypatch.setattr(LiveCopy, "in_thread", in_thread)
+        assert not live.copy.share_id
         era = live.view.era
         devices.trackers.restore(snapshot)
         await until(lambda: live.view.era != era and live.view.is_loaded)
-        async with rebinding(copies, live):
-            yield
+        await in_thread(live, work)
+        assert live.copy.share_id
         is_restored.set()
 
-    monkeypatch.setattr(WorkingCopies, "rebinding", restore_first)
+    monkeypatch.setattr(LiveCopy, "in_thread", restore_first)
     await ben.sync.add(SHARE, directory_of(ben))
     await until(is_restored.is_set)
     await ana.start()

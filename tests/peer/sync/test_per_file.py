@@ -23,7 +23,7 @@ from peer.storage.index import Index
 from peer.storage.updates import updater
 from peer.strategy import file_order
 from peer.swarm.pieces import _encoded_list
-from peer.sync.state.copies import LiveCopy
+from peer.sync.state.live_copy import LiveCopy
 from testkit.files import arrives, paths_below, write
 from testkit.peers.devices import Device, Devices, fails, fast
 from testkit.trackers.in_memory import reachable, unreachable
