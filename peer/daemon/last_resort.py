@@ -18,7 +18,7 @@ from peer.supervision.watchdog import Watchdog
 from trimaran.errors import Exit
 from trimaran.settings import HomeOptions
 from trimaran.system import processes
-from trimaran.system.child_processes import child_options
+from trimaran.system.child_processes import child_options, detaching
 
 log = logging.getLogger("trimaran.peer")
 
@@ -42,7 +42,7 @@ def execute_again(options: HomeOptions) -> None:
     os.dup2(reader, 0)
     # All other descriptors are closed on exec, which releases the home's lock and ends the home's tracker.
     environment = child_options({_RESTARTED_AT_VARIABLE: str(time.monotonic())})["env"]
-    processes.replace_process(sys.orig_argv, environment)
+    processes.replace_process(detaching([sys.executable, *sys.orig_argv[1:]]), environment)
 
 
 def exit_for_service_manager(watchdog: Watchdog) -> None:

@@ -15,7 +15,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import BinaryIO, Final, TypedDict
 
-# The intermediate process of `start_detached`. A fork without exec would be unsafe with Apple's frameworks.
+# The intermediate process of `detaching`. A fork without exec would be unsafe with Apple's frameworks.
 _SPAWN_AND_EXIT: Final = "import os, sys; os.posix_spawn(sys.argv[1], sys.argv[1:], os.environ)"
 
 
@@ -55,6 +55,11 @@ def child_options(environment: Mapping[str, str] | None = None) -> ChildOptions:
     return ChildOptions(cwd="/", env=variables, start_new_session=True)
 
 
+def detaching(command: Sequence[str]) -> list[str]:
+    """Return a command that starts `command` with the same standard streams, and exits at once."""
+    return [sys.executable, "-I", "-S", "-c", _SPAWN_AND_EXIT, *command]
+
+
 def start_detached(
     command: Sequence[str],
     stdin: bytes,
@@ -68,7 +73,7 @@ def start_detached(
     `subprocess.TimeoutExpired`, and the process then keeps running.
     """
     return subprocess.run(  # noqa: S603 - the caller's own module
-        [sys.executable, "-I", "-S", "-c", _SPAWN_AND_EXIT, *command],
+        detaching(command),
         input=stdin,
         stdout=subprocess.PIPE,
         stderr=stderr,

@@ -84,7 +84,12 @@ FACTS: dict[str, dict[str, Any]] = {
         "history": [FIRST, replace(SKIPS_BASE, withdrawn_revision=4)],
         "offered": {(0, 1), (0, 3)},
     },
-    "base lost": {"history": [replace(FIRST, era=1)], "view.era": 1, "copy.era": 1, "offered": {(1, 1), (0, 2)}},
+    "base lost": {
+        "history": [replace(FIRST, era=1)],
+        "view.era": 1,
+        "copy.era": 1,
+        "offered": {(1, 1), (0, 2)},
+    },
     "share lost": {"history": [], "view.era": 1},
     "share deleted": {"history": []},
     "deletion recorded": {"copy.is_removed": True},
