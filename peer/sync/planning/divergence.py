@@ -142,8 +142,10 @@ def _drop_superseded(survivors: Survivors, side: Side, other: Side) -> None:
 
     Such a file is among the survivors if a merge has relocated it, or if two merges have picked different winners.
     """
-    # `other` still has this content, but possibly at a path that the merge deletes. If a user has written the content
-    # again, that entry survives, so no second copy is needed.
+    # A file of `side` must stay if `other` has its content in an entry that this merge may drop too. There are two kinds:
+    # an entry that a merge has relocated, such as another device's conflict copy of the same file, and an entry that
+    # `side` has seen, such as the old path of a file that `side` has moved. Any other entry is a user's new write. That
+    # one survives, so its content needs no second copy.
     retained_hashes = {
         file.file_hash
         for file in map(other.manifest.find, survivors)

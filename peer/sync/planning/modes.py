@@ -63,11 +63,14 @@ def _plan_two_way(situation: Situation, folder: FolderConfig, head: t.FileView) 
     yield from _adopt_existing_files(situation, folder, head)
     if _has_other_base(copy, head) and situation.history is None:
         yield STARTING
+    # The search for the head's manifest soon succeeds or times out. Publishing before that would only cause a merge.
     if target is None or (has_version(copy, target) and _awaits_manifest(situation, head)):
         yield missing_version_status(situation) or SYNCING
         return
     # A base that may be withdrawn must not get into a merge, so the folder first updates to its replacement.
-    may_merge = copy.base is not None and not copy.is_pinned and target is not replacement_of_base(situation)
+    replacement = replacement_of_base(situation)
+    is_replacing_base = replacement is not None and version_key(target) == version_key(replacement)
+    may_merge = copy.base is not None and not copy.is_pinned and not is_replacing_base
     if may_merge and (merge := due_merge(situation, head, target)):
         yield merge
         if not situation.known.is_listed(target):
@@ -94,6 +97,7 @@ def _plan_send_only(situation: Situation, folder: FolderConfig, head: t.FileView
         is_safe = fate_of(base, situation.known) in (Fate.LISTED, Fate.PRUNED)
         if base.is_busy and is_safe and head.includes(base) and situation.known.is_offered(head):
             yield Advance(head.version_id)
+    # The next version is built from the manifest of the base. If this device no longer offers that, it is being fetched.
     if has_version(copy, head) and _awaits_manifest(situation, head):
         yield SYNCING
     if copy.is_whole:

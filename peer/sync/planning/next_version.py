@@ -1,8 +1,7 @@
 """Builds the next version of a share from a working copy's base and its local changes. This module does no I/O.
 
-Publishing is a rebase: the changes that were made against a working copy's index rows are applied to its
-base. The rows are the merge base, and they advance per path. `peer.storage.plan` handles the opposite
-direction.
+The local changes were made against the index rows, and are applied to the base. The two differ at the outstanding paths,
+because rows advance one path at a time. `peer.storage.plan` handles the opposite direction.
 
 All paths start with the name of the working copy, as in the index.
 """
@@ -179,7 +178,8 @@ def _carried_to(
 ) -> str | None:
     """Return where local moves take an entry that is still at its old path in the tree, or None if it stays."""
     moved = covering_path(path, moves)
-    # The mover can resolve an ambiguous move only for the files that this device syncs.
+    # After an ambiguous move, a file becomes a conflict copy, so that a user decides where it belongs. A directory has no
+    # content to decide about, and this device's user would never see an excluded file, so both stay where they are.
     if moved is None or (moves[moved] is None and (entry.is_folder or not selector.selects(path))):
         return None
     if not entry.is_folder and has_same_content(row, entry) and selector.selects(path):
@@ -312,11 +312,12 @@ def next_busy(
     return tuple(sorted(current[:BUSY_PATHS_MAX]))
 
 
-def rebase(rows: Mapping[str, Row], old: Tree | None, new: Tree) -> RowChanges:
-    """Return the row updates that make `new` the merge base, without looking at the disk.
+def rows_for_published_version(rows: Mapping[str, Row], old: Tree | None, new: Tree) -> RowChanges:
+    """Return the row updates for a version that this device has published, without looking at the disk.
 
-    `old` is the current base. Only the paths at which the two trees differ are rebased. Without `old`, every
-    path is rebased, and a path of `new` that is not on disk then counts as a local deletion.
+    This is needed if the response was lost, because the files may have changed since they were hashed.
+    `old` is the current base. Only the paths at which the two trees differ get new rows. Without `old`, every
+    path does, and a path of `new` that is not on disk then counts as a local deletion.
 
     An updated row matches no file's signature, so the next scan hashes the file. This device must have written
     the changed entries of `new`. The store serves every chunk of a `GROUP` row

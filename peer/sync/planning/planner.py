@@ -243,22 +243,32 @@ def _successor(situation: Situation) -> t.FileView | None:
     other = situation.view.by_name(folder.name if folder and follows_name else copy.name)
     if other is None or other.share_id == copy.share_id:
         return None
-    # A server that syncs one name deploys the share that has that name, subject to `_why_not_followed`.
+    # A server that syncs one name deploys the share that has that name, subject to `_why_not_followed`. If the trackers
+    # have lost its own share, it keeps its files until the other share has their changes.
     if follows_name:
         return None if situation.head is None and is_rollback(situation, other) else other
+    # Every other working copy follows its share, even to another name. It is free only once that share is gone.
     if situation.head is not None:
         return None
+    # Without a base there is nothing to compare. A new synced folder takes the first share that gets its name.
     if copy.base is None:
         return other if folder is not None and not copy.share_id else None
+    return other if _has_brought_back(situation, copy.base, other) else None
+
+
+def _has_brought_back(situation: Situation, base: t.FileView, other: t.FileView) -> bool:
+    """Whether another share is a deleted one, which somebody who may do so has shared again with the same content."""
+    copy, folder = situation.copy, situation.folder
     # Any member can publish the manifest of a deleted share. Only its author may thereby bring the content
     # back. Files that were shared from here are the user's own, even if another member published the same
     # content first.
-    author = situation.user if copy.is_source and folder is None else copy.base.shared_by
-    is_same = (other.manifest_id, other.sole_author) == (copy.base.manifest_id, author)
+    author = situation.user if copy.is_source and folder is None else base.shared_by
+    if (other.manifest_id, other.sole_author) != (base.manifest_id, author):
+        return False
     # The folder would publish its later changes to the new share, which a mere editor must not bring about.
     if folder is not None and folder.publishes:
-        is_same &= {other.owner, other.shared_by} <= {copy.base.owner, situation.user}
-    return other if is_same else None
+        return {other.owner, other.shared_by} <= {base.owner, situation.user}
+    return True
 
 
 def _why_not_followed(situation: Situation, successor: t.FileView) -> Status | None:

@@ -28,7 +28,15 @@ def has_version(copy: WorkingCopy, version: t.FileView) -> bool:
 def target_version(situation: Situation) -> t.FileView | None:
     """Return the version that a working copy should have as its base, or None if none is available yet.
 
-    For a two-way folder, that is the newest offered version that includes the base. For any other, it is the head.
+    For a one-way folder, that is the head. A two-way folder chooses among the offered versions:
+
+        the base             its `replacement_of_base`   the target
+        none                                             the newest version
+        may be built on                                  the newest version that includes the base, or else the base
+        may be withdrawn     is offered                  the replacement
+        may be withdrawn     is being searched for       none yet
+        may be withdrawn     is unavailable              the newest version that includes the base
+        may be withdrawn     does not exist              the newest version after the base
     """
     folder, head, base = situation.folder, situation.head, situation.copy.base
     if folder is None or not folder.is_two_way or head is None or situation.copy.is_pinned:
@@ -40,14 +48,15 @@ def target_version(situation: Situation) -> t.FileView | None:
     successor = next((version for version in offered if version.includes(base)), None)
     if may_build_on(base, situation.known):
         return successor or base
-    # Building on the base would publish its content again. If an absent version still has some of its files, any other
-    # one would move them to the trash, from where they are not served.
+    # Building on the base would publish its content again. The replacement comes first, because only that version shows
+    # which local files may still be served. A later one would move them to the trash, and this may be their last copy.
     if (replacement := replacement_of_base(situation)) is not None:
         if replacement in offered:
             return replacement
         # Wait for the replacement, and settle for a later version only once the search has timed out.
         return successor if version_key(replacement) in situation.unavailable else None
-    # No version includes the base, so it was skipped and then withdrawn. Any later version undoes its changes.
+    # The others have built on an earlier version while this device was away, and the base was withdrawn before any merge.
+    # Taking a later version therefore undoes its changes, as the withdrawal intends.
     return next((version for version in offered if version_key(version) > version_key(base)), None)
 
 
@@ -61,8 +70,8 @@ def missing_versions(situation: Situation) -> list[t.FileView]:
     if head is None or copy.is_pinned:
         return []
     if folder is None or not folder.is_two_way:
-        # Peers exchange content within the swarm of one version. An author who receives nothing must therefore
-        # hold the head, in case the two-way folders have merged its version before downloading the files.
+        # Suppose that a send-only folder publishes version 5, and a two-way folder merges it into 6 before it has the
+        # files. Peers exchange content within the swarm of one version, so the author of 5 must offer 6 too.
         is_author = copy.base is not None and copy.base.shared_by == situation.user
         is_synced = any(version.is_automatic for version in situation.history or [head])
         is_needed = is_author and is_synced and not (folder and folder.receives)

@@ -74,6 +74,7 @@ class DivergentVersions:
 
         As in `FileFetcher.reuse_unlisted`, only the old base shows that, so this precedes the merge.
         """
+        # Only in a whole working copy are all files the base's. Any other may be left from a version that was withdrawn.
         if copy.is_whole and copy.base and precedes_withdrawals(version, copy.base):
             unlisted = await asyncio.to_thread(self._store.index.withdrawn_locations, copy)
             listed = (file.file_hash for file in manifest.files)
@@ -85,5 +86,6 @@ def reject_withdrawn_files(index: Index, copy: WorkingCopy) -> None:
     """Raise `TrimaranError` if a lost base has files that were withdrawn before the restore. Blocks."""
     selector = Selector(copy.selection)
     unlisted = (path for path, row in index.iter_rows(copy) if row.scope is ContentScope.WITHDRAWN)
+    # Updates have not touched the excluded and the skipped paths, so their rows say nothing about the base's entries.
     if any(selector.selects(path) and not covering_path(path, copy.issues) for path in unlisted):
         raise errors.withdrawn_before_restore(copy)

@@ -44,6 +44,7 @@ class LossGuard:
         losses, tally = await self._measure(live, folder, changes)
         held: dict[str, HeldChange] = {}
         is_asking = any(map(live.copy.holds, live.copy.held))
+        # While a question is open, even a batch without losses may have returning files that belong to the accident.
         if tally and (losses or is_asking) and await self._is_accident(live, folder, tally):
             manifest_ids = self._earlier_manifests(live, folder)
             held = losses | await asyncio.to_thread(self._returned, live.copy, changes, manifest_ids)
@@ -67,8 +68,10 @@ class LossGuard:
     ) -> Tally | None:
         """Return what a version that is about to be published adds to the window, or None if the guard is off."""
         losses, tally = await self._measure(live, folder, updates)
-        # The manifests cannot tell a confirmed loss from the others, and no later answer may undo that one.
-        if tally is None or parent is None or not losses or not live.copy.held.keys().isdisjoint(updates):
+        # The manifests cannot tell a confirmed loss from the others, and no later answer may undo that one. A version
+        # with such a loss is therefore counted, but not listed for "restore".
+        has_confirmed_loss = not live.copy.held.keys().isdisjoint(updates)
+        if tally is None or parent is None or not losses or has_confirmed_loss:
             return tally
         reverted = tuple(path_in_share(path) for path, loss in losses.items() if loss.kind == "reverted")
         return replace(tally, versions=(LossyVersion(parent.id, manifest.id, reverted),))
@@ -101,7 +104,9 @@ class LossGuard:
         """Return whether new changes bring any kind of loss to its threshold.
 
         Suppose that of 88 files, 48 deletions were published, 8 are held, and 4 are new. The index then has 40 rows,
-        `earlier` counts 56 deletions, and 28 files are left. Additions count as negative deletions throughout.
+        `earlier` counts 56 deletions, and 28 files are left. Additions count as negative deletions throughout. If the user
+        has confirmed the 8, `earlier` no longer counts them, so that they cause no second question. They are gone all the
+        same, so 28 files are left in that case too.
         """
         copy, local = live.copy, live.local
         modified = local.observation.modified

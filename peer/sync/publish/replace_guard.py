@@ -57,26 +57,38 @@ class ReplaceGuard:
         copy = live.copy
         if head.manifest_id == manifest.id:
             return manifest
-        is_same_size = head.size_bytes == manifest.size_bytes
         checks_loss = request.replace and not request.allow_mass_deletion and head.kind == "folder"
-        # A fetch can take seconds. It is worth that only if the sizes suggest equal content or a mass deletion.
-        theirs = None
-        if is_same_size or (checks_loss and 2 * manifest.size_bytes < head.size_bytes):
-            theirs = await self._fetch_manifest(copy, head, is_required=not request.replace)
-        elif checks_loss:
-            theirs = await asyncio.to_thread(self._store.manifest, head.manifest_id)
-
-        if theirs is not None and is_same_size:
+        theirs = await self._manifest_to_compare(copy, request, head, manifest, checks_loss=checks_loss)
+        if theirs is not None and head.size_bytes == manifest.size_bytes:
             # Many disks cannot store the executable bit, so it alone does not make a single file a different one.
             if not request.replace and theirs.kind == manifest.kind == "file":
                 return theirs if theirs.files[0].file_hash == manifest.files[0].file_hash else manifest
             if await asyncio.to_thread(theirs.has_content_of, manifest):
                 return theirs
+        # The content differs, so two things can be lost: changes that the user has not seen, and most of the files.
         if request.replace and not request.force:
             await self._reject_outdated_copy(live, head, unseen, manifest)
+        # Without the head's manifest, the files cannot be counted. That must not stop a build job whose peers are
+        # offline, and the head stays in the history anyway.
         if checks_loss and theirs is not None:
             _reject_mass_deletion(copy, theirs, manifest)
         return manifest
+
+    async def _manifest_to_compare(
+        self,
+        copy: WorkingCopy,
+        request: ShareRequest,
+        head: t.FileView,
+        manifest: Manifest,
+        *,
+        checks_loss: bool,
+    ) -> Manifest | None:
+        """Return the head's manifest if a check needs it and it can be had, or else None."""
+        # A fetch can take seconds. It is worth that only if the sizes suggest equal content or a mass deletion.
+        is_much_smaller = 2 * manifest.size_bytes < head.size_bytes
+        if head.size_bytes == manifest.size_bytes or (checks_loss and is_much_smaller):
+            return await self._fetch_manifest(copy, head, is_required=not request.replace)
+        return await asyncio.to_thread(self._store.manifest, head.manifest_id) if checks_loss else None
 
     async def _reject_outdated_copy(
         self, live: LiveCopy, head: t.FileView, unseen: list[t.FileView], manifest: Manifest
@@ -156,7 +168,9 @@ class ReplaceGuard:
         copy, base = live.copy, live.copy.base
         siblings = self._copies.for_share(copy.group, head.share_id)
         if base is None or copy.share_id != head.share_id:
-            # The files have no known base. They are stale if the share has changed since this device last had it.
+            # The files have no known base. They are stale if the user has shared an earlier version from
+            # another path here, of which they are probably a copy, and this device has not had the head since. A
+            # mere download says nothing about their origin.
             has_head = any(
                 other.copy.base and other.copy.base.manifest_id == head.manifest_id for other in siblings
             )

@@ -2,7 +2,9 @@
 
 The trackers see no paths, so they rely on the author to say which recent versions are redundant.
 
-docs/decisions/file-history.md defines which versions are needed.
+A version is *needed* if it wrote one of the latest `STATES_RETAINED` states of any file, if it made one of a file's latest
+deletions, or if it wrote the state that such a deletion removed. In any case of doubt, it is needed too.
+docs/decisions/file-history.md has the reasons.
 """
 
 from __future__ import annotations

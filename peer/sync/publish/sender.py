@@ -200,9 +200,11 @@ class VersionSender:
             await self.record_merge(live, step.version, manifest)
             return
 
-        def rebased_rows() -> RowChanges:
+        def published_rows() -> RowChanges:
             old = target_entries(parent, copy.top) if parent is not None else None
-            rows = next_version.rebase(store.index.rows(copy), old, target_entries(manifest, copy.top))
+            rows = next_version.rows_for_published_version(
+                store.index.rows(copy), old, target_entries(manifest, copy.top)
+            )
             # No update has touched these paths since this device published them, so a link there is the user's own.
             for path, row in rows.items():
                 if row is not None and row.is_file and is_behind_link(copy, path):
@@ -210,7 +212,7 @@ class VersionSender:
             # The carried content is not on disk, so with its rows it would look deleted or overwritten.
             return rows | dict.fromkeys(pending.carried)
 
-        updates = await asyncio.to_thread(rebased_rows)
+        updates = await asyncio.to_thread(published_rows)
         await self.record_version(live, step.version, manifest, updates, is_whole=parent is None)
         await self._scanner.scan(live)
 

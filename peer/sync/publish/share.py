@@ -13,9 +13,11 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from cluster.api import types as t
 from peer.download.downloads import Downloads
 from peer.errors import is_transient, translated_errors
 from peer.home.records import FolderConfig, PendingPublish, Selection, ShareRequest, WorkingCopy
+from peer.manifest import Manifest
 from peer.paths import conflict_original_path, path_in_share
 from peer.sharing.offers import Offers
 from peer.storage.index import RowChanges
@@ -36,7 +38,7 @@ from peer.sync.state import folder_settings, transitions
 from peer.sync.state.copies import WorkingCopies
 from peer.sync.state.live_copy import LiveCopy
 from peer.tracker.agent import TrackerAgent
-from state_machine.schema.lineage import next_lineage
+from state_machine.schema.lineage import Lineage, next_lineage
 from trimaran.errors import ConflictError, ErrorDocument, TrimaranError, UnavailableError
 from trimaran.reports import ShareResult
 from trimaran.tasks import finish_even_if_cancelled
@@ -92,7 +94,8 @@ class SharePublisher:
         def run(_: OnRead) -> tuple[Scan, FolderConfig, ShareResult]:
             saved = folder_settings.for_copy(self._store.database, copy, folder)
             settings = folder_settings.with_options(saved, given, request.reset)
-            repeated = folder_settings.with_options(saved, given, folder_settings.SHARE_SETTINGS).flags()
+            # The result names the saved options that apply although this command has not repeated them.
+            given_flags = folder_settings.with_options(saved, given, folder_settings.SHARE_SETTINGS).flags()
             options = scan_options(self._store, settings, None)
             options = replace(options, defers_key_search=defers_key_search)
             found = scan(Path(copy.path), options)
@@ -114,7 +117,7 @@ class SharePublisher:
                 pieces=0,
                 files=len(found.files),
                 left_out=len(found.ignored),
-                inherited_options=tuple(flag for flag in settings.flags() if flag not in repeated),
+                inherited_options=tuple(flag for flag in settings.flags() if flag not in given_flags),
                 changes=folder_settings.describe_changes(saved, settings),
                 ignored=tuple(sorted(map(path_in_share, found.ignored))[:IGNORED_NAMED_MAX]),
             )
@@ -146,18 +149,9 @@ class SharePublisher:
         # Parent 0 asks to create the share, so the trackers report a conflict if the name has other content.
         parent_id, lineage = 0, None
         if head is not None:
-            await self._offers.wait_for_withdrawals(copy.group)  # This loads the era.
-            sources = [head.lineage]
-            if request.replace and copy.base is not None and copy.share_id == head.share_id:
-                sources.append(copy.base.lineage)
-            lineage = next_lineage(self._sender.timeline(live), head.lineage, sources)
-            unseen = await self._replace_guard.unseen_versions(copy, head) if request.replace else []
-            manifest = await self._replace_guard.check_against_head(live, request, head, unseen, manifest)
-            if manifest.id != head.manifest_id:
-                parent = await self._downloads.saved_manifest(head)
-                manifest = await asyncio.to_thread(manifest.stamped, parent, lineage.stamp)
-            if unseen and manifest.id != head.manifest_id:
-                result = replace(result, warnings=(overwrite_warning(head, unseen),))
+            lineage = await self._next_lineage(live, request, head)
+            manifest, warnings = await self._successor_of(head, live, request, manifest, lineage)
+            result = replace(result, warnings=warnings)
             if request.replace or manifest.id == head.manifest_id:
                 parent_id = head.version_id
         await self._reject_conflict_copies(copy, tree)
@@ -220,6 +214,27 @@ class SharePublisher:
 
         return await finish_even_if_cancelled(record())
 
+    async def _next_lineage(self, live: LiveCopy, request: ShareRequest, head: t.FileView) -> Lineage:
+        """Return the lineage of the head's successor. It includes the base too, which the trackers may have lost."""
+        copy = live.copy
+        await self._offers.wait_for_withdrawals(copy.group)  # This loads the era.
+        sources = [head.lineage]
+        if request.replace and copy.base is not None and copy.share_id == head.share_id:
+            sources.append(copy.base.lineage)
+        return next_lineage(self._sender.timeline(live), head.lineage, sources)
+
+    async def _successor_of(
+        self, head: t.FileView, live: LiveCopy, request: ShareRequest, manifest: Manifest, lineage: Lineage
+    ) -> tuple[Manifest, tuple[str, ...]]:
+        """Return the stamped manifest, or the head's if the content is the same, and warnings. Raises `TrimaranError`."""
+        unseen = await self._replace_guard.unseen_versions(live.copy, head) if request.replace else []
+        manifest = await self._replace_guard.check_against_head(live, request, head, unseen, manifest)
+        if manifest.id != head.manifest_id:
+            parent = await self._downloads.saved_manifest(head)
+            manifest = await asyncio.to_thread(manifest.stamped, parent, lineage.stamp)
+        is_overwriting = bool(unseen) and manifest.id != head.manifest_id
+        return manifest, (overwrite_warning(head, unseen),) if is_overwriting else ()
+
     async def _reject_conflict_copies(self, copy: WorkingCopy, tree: Tree) -> None:
         """Reject a conflict copy that the group does not have. The user has yet to resolve it."""
         if copy.base is None:
@@ -260,7 +275,7 @@ class SharePublisher:
             settings = replace(settings, state="stopped") if settings.state == "synced" else settings
             await asyncio.to_thread(folder_settings.save_for_copy, self._store.database, copy, settings)
             return
-        # This runs within a step, for which a holder of the lock in `Folders` may be waiting.
+        # Do not go through `Folders` here. A holder of its lock may be waiting for this step, which would be a deadlock.
         options = {option: getattr(settings, option) for option in folder_settings.SHARE_SETTINGS}
         if (changed := replace(folder, **options)) != folder:
             self._copies.put_folder(changed)

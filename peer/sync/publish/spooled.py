@@ -44,7 +44,7 @@ class SpooledFiles:
                 if is_next_to_it and is_saved_as(other.copy.top, copy.name):
                     async with copies.suspended(other):
                         warnings += await self._retire(live, other)
-            target = await asyncio.to_thread(self._first_free_path, live)
+            target = await self._first_free_path(live)
             if str(target) != copy.path:
                 await self._renames.rename_on_disk(live, target.name, "the piped input is shared now")
             live.apply(transitions.share_as, copy.name)
@@ -68,6 +68,7 @@ class SpooledFiles:
             earlier.apply(transitions.pin)  # Otherwise a synced folder would replace it.
             await copies.save(earlier)
             return [f"{copy.path} stays at its version, because it is also shared as {others[0].label}."]
+        # A synced folder would download its file again, so it is disturbed only if it has the name that is needed.
         if earlier.own_folder and copy.top != live.copy.name:
             return []
         trashed = await self._renames.move_to_trash(copy, "`share` has replaced it with piped input")
@@ -78,13 +79,15 @@ class SpooledFiles:
         await copies.forget(earlier)
         return []
 
-    def _first_free_path(self, live: LiveCopy) -> Path:
-        """Return the first of the share's name and its numbered variants that the file can take. Blocks."""
+    async def _first_free_path(self, live: LiveCopy) -> Path:
+        """Return the first of the share's name and its numbered variants that the file can take."""
         for number in count(1):
             path = live.copy.parent / numbered_name(live.copy.name, number)
             is_claimed = any(
                 not other.copy.is_removed for other in self._copies.others_within(live, str(path))
             )
-            if str(path) == live.copy.path or not (is_claimed or os.path.lexists(path)):
+            if str(path) == live.copy.path or not (
+                is_claimed or await asyncio.to_thread(os.path.lexists, path)
+            ):
                 return path
         raise AssertionError("unreachable")

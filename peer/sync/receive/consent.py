@@ -87,9 +87,11 @@ def check_permission(
         raise errors.target_exists(copy, plan.overwritten_paths)
     elif (job.policy is Policy.ADD or is_group_download) and _is_foreign(job, manifest, plan, rows):
         raise errors.target_exists(copy, [])
-    if request is not None and rows and not job.result.unsafe_paths:
-        new_paths = (path_in_share(step.path) for step in plan.puts)
-        job.result.unsafe_paths = list(islice(iter_unsafe_paths("", new_paths), NAMED_MAX))
+
+
+def new_unsafe_paths(plan: Plan) -> list[str]:
+    """Return the first few unsafe paths that a plan creates or changes, for a warning."""
+    return list(islice(iter_unsafe_paths("", (path_in_share(step.path) for step in plan.puts)), NAMED_MAX))
 
 
 def _is_foreign(job: UpdateJob, manifest: Manifest, plan: Plan, rows: Mapping[str, Row]) -> bool:
@@ -100,7 +102,8 @@ def _is_foreign(job: UpdateJob, manifest: Manifest, plan: Plan, rows: Mapping[st
     """
     target = Path(job.copy.path)
     has_received = any(row.scope is not ContentScope.LOCAL and not row.is_folder for row in rows.values())
-    if has_received or (rows and job.copy.base) or not any(_files_below(target)):
+    was_updated_before = bool(rows) and job.copy.base is not None
+    if has_received or was_updated_before or not any(_files_below(target)):
         return False
     if job.folder is not None:
         known = {target / path for path in manifest.paths()}

@@ -46,7 +46,9 @@ class ManifestSearch:
         wanted = {version_key(version): version for version in missing[:SEARCHES_PER_COPY_MAX]}
         ended, base, head = live.searches.keys() - wanted.keys(), live.copy.base, live.head
         if ended and base and head and has_withdrawal_since(head, base.version_id):
-            # The source of a newer manifest may have the base's successor too, so the older searches start over.
+            # The base may be withdrawn, so the folder prefers its replacement, which is an older version than the one
+            # that has just arrived. That search may have timed out, but the new source may have both manifests. The
+            # older searches therefore start over, which makes the planner wait for them once more.
             ended = {key for key in live.searches if key <= max(ended)}
         for key in ended:
             live.searches.pop(key).cancel()
@@ -56,6 +58,7 @@ class ManifestSearch:
                 live.searches[key] = self._tasks.start(self._search(live, version))
             if key not in live.unavailable:
                 return
+            # The next candidate is an older version, which is known only if the whole history is loaded.
             self._agent.views.track(live.copy.group, version.share_id)
 
     async def _search(self, live: LiveCopy, version: t.FileView) -> None:

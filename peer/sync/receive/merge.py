@@ -59,7 +59,7 @@ from peer.sync.follow_moves import (
 from peer.sync.planning.next_version import Tree
 from peer.sync.private_paths import private_paths_of
 from peer.sync.receive import guards
-from peer.sync.receive.consent import check_permission
+from peer.sync.receive.consent import check_permission, new_unsafe_paths
 from peer.sync.receive.job import UpdateJob, Work, unchanged_files
 from peer.sync.scan.comparison import PathsWhere
 from peer.sync.state import folder_settings
@@ -110,6 +110,9 @@ class Merger:
             raise bad_manifest(job.version, ManifestError("it lists a known file with the wrong size"))
         plan = self._guarded_plan(job, wanted, rows, on_read)
         check_permission(job, manifest, plan, wanted, rows)
+        # `get` warns if an update adds unsafe paths to a directory that the user may already trust.
+        if job.request is not None and rows and not job.result.unsafe_paths:
+            job.result.unsafe_paths = new_unsafe_paths(plan)
         if not guards.fits_issue_limit(self._copies, job, plan.issues):
             raise NoSpaceError(
                 f"{format_count(len(plan.issues), 'path')} would be skipped, which exceeds the limit for this group's shares together; "
@@ -178,7 +181,8 @@ class Merger:
     def _subtrees_to_plan(self, job: UpdateJob, manifest: Manifest) -> set[str] | None:
         """Return the subtrees outside which a merge has nothing to do or to check, or None to plan everything."""
         copy, store, base = job.copy, self._store, job.copy.base
-        # With `only`, the update must fail if nothing in the whole version is selected.
+        # With `only`, the update must fail if nothing in the whole version is selected. An update to a base that is
+        # complete is meant to reconsider local changes, which no difference between manifests points to.
         if (
             job.policy is not Policy.MERGE
             or job.selection.only
@@ -340,8 +344,8 @@ def _selects_all(job: UpdateJob, manifest: Manifest, wanted: Tree, subtrees: set
 def _needed_files(job: UpdateJob, plan: Plan, trusted: set[bytes]) -> dict[int, bytes]:
     """Return the hashes of the files to download, by their index in the manifest."""
     needed = {item.number: item.content for item in plan.new_files.values()}
-    # Any member can guess a hash, so a file that merely has the right one is served only after a
-    # download.
+    # Any member can guess a hash, so a local file that merely has the right one stays private until it has been
+    # downloaded too. Where the user has chosen the path, that download is spared, and the file is therefore not served.
     adopts_as_is = job.policy is Policy.ADD or (job.folder is not None and job.folder.is_single_share)
     if not adopts_as_is:
         needed |= {item.number: item.content for item in unchanged_files(plan) if item.content not in trusted}

@@ -66,6 +66,7 @@ class Placer:
         copy, folder = job.copy, job.folder
         if folder is None or not folder.quota_bytes:
             return
+        # A replaced file goes to the trash, which makes room when needed. It keeps what was shared from this path, though.
         evictable_bytes = sum(
             disk_bytes(step.old.signature.size_bytes)
             for step in plan.puts
@@ -119,8 +120,9 @@ class Placer:
         if any(step.is_conflict for step in batch.puts):
             private_paths = await asyncio.to_thread(blocked_private_paths, self._store, job, batch)
             if private_paths:
-                raise OutdatedPlanError
+                raise OutdatedPlanError  # The next plan skips those paths, so this does not repeat by itself.
         work.plan = rest
+        # The download has proved that the group has this content, so an identical local file may now be served.
         work.trusted |= staged.intersection(item.content for item in unchanged_files(batch))
         await finish_even_if_cancelled(self._apply(job, work, batch, is_last=is_last))
 
@@ -152,6 +154,7 @@ class Placer:
             is_last and work.takes_all and is_first_download and not (work.issues or job.result.is_own_copy)
         )
         await self._offers.offer(copy.group, job.version, download.manifest, has_all_files=has_all_files)
+        # After the last plan, each outdated path has an issue, which keeps `_finish` from marking the update as complete.
         if outcome.is_outdated and job.outdated_plans + 1 < PLANS_MAX:
             raise OutdatedPlanError
         if is_last:

@@ -119,6 +119,7 @@ class WorkingCopies:
 
     def within(self, path: str) -> list[LiveCopy]:
         """Return the working copies of any group at or below a path."""
+        assert_on_event_loop()
         path = path.rstrip("/")
         first, end = (bisect_left(self._paths, (path + last,)) for last in "/0")  # "0" follows "/".
         return [self.by_id[copy_id] for _, copy_id in self._paths[first:end]]

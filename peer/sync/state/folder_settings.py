@@ -6,6 +6,17 @@ A *record* is the saved `FolderConfig` of one target at one path. The database r
 loop the newest one wins. The exclusions of a record that `receives` may only say what not to download. Those of any
 other record, which comes from `share` or a send-only folder, always name private files, and are inherited more widely.
 
+Inheritance errs towards privacy. Patterns pass to every path that may have the same files. *Permissions*, such as
+`allow_secrets`, never pass to another path, another group, or a share that a member has put at the path.
+
+    the record is                            its patterns pass to
+    of `share` or a send-only folder         an overlapping path, and any path under the name of one of its shares
+    of a folder that receives, and is gone   the same paths, if they already have files, which may have moved there
+    of a folder that receives, and exists    only an overlapping path that already has files
+
+`_may_have_files_of` implements this table. `for_copy` narrows it for a path that the user did not give to `sync add`, and
+`for_new_folder` also takes over the other options of a folder that the new one replaces.
+
 Functions that take the database block, and raise `OSError` if they cannot save.
 """
 

@@ -45,6 +45,8 @@ def check_marker(index: Index, live: LiveCopy) -> bool:
     if is_restored := _is_outdated(live, marker):
         live.replay_journal()
         live.commit(dict.fromkeys(_differing_paths(index, live.copy)), transitions.note_restore)
+    # If paths are unreported, a replayed journal may have changed the rows. As after an update, the backups that were
+    # made before must then become outdated.
     if (
         is_restored
         or live.local.unreported
@@ -92,7 +94,7 @@ def _write_next_generation(live: LiveCopy, marker: Path) -> None:
 
 
 def is_same_folder(index: Index, copies: Iterable[WorkingCopy], folder: FolderConfig, path: str) -> bool:
-    """Whether `path` is a synced folder that is gone. Without a marker, all of its files must be unchanged."""
+    """Whether `path` is the new location of a missing folder. Without a marker, all of its files must be unchanged."""
     moved = [transitions.move_with_folder(copy, folder.path, path) for copy in copies if copy.base]
     if not moved:
         return Path(path, METADATA_FOLDER).is_dir() and folder.is_group_folder

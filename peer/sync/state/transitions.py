@@ -23,7 +23,7 @@ The merge base has four states, which `base` and `outstanding` encode:
     bind_to_share               any                  none, unless the new share has the same content
     unbind                      any                  none
 
-The transitions that rename or move a working copy, or that rewind its rows, include `recheck`.
+The transitions that rewind the rows include `recheck`. So does a rename or a move, if it can affect the next update.
 
 Three operations can be under way, and each has its own field:
 

@@ -24,7 +24,7 @@ from peer.sync.planning.next_version import (
     manifest_from_tree,
     next_busy,
     next_manifest,
-    rebase,
+    rows_for_published_version,
 )
 from peer.sync.state import transitions
 from testkit.peers.manifests import Content, Shared
@@ -175,7 +175,7 @@ def test_confirming_a_publish_rebases_only_the_paths_that_it_changed() -> None:
     rows = rows_of({"sent": b"1", "deleted": b"1", "not downloaded": b"1"})
     parent = tree_of({"sent": b"1", "deleted": b"1", "not downloaded": b"2"})
     version = tree_of({"sent": b"22", "not downloaded": b"2"})
-    assert rebase(rows, parent, version) == {
+    assert rows_for_published_version(rows, parent, version) == {
         "top/sent": Row(version["top/sent"].content, Signature(2, 0, 0), status=FileStatus.CHANGED),
         "top/deleted": None,
     }
@@ -184,13 +184,17 @@ def test_confirming_a_publish_rebases_only_the_paths_that_it_changed() -> None:
 def test_confirming_a_publish_rebases_a_write_that_displaced_an_unavailable_file() -> None:
     version = tree_of({"a": b"ours"})
     for rows in (rows_of({}), rows_of({"a": b"earlier"})):
-        assert flat({**rows, **rebase(rows, tree_of({"a": b"theirs"}), version)}) == flat(version)
+        assert flat({**rows, **rows_for_published_version(rows, tree_of({"a": b"theirs"}), version)}) == flat(
+            version
+        )
 
 
 @given(base=contents, ancestor=contents)
 def test_a_full_rebase_gives_the_rows_of_the_ancestor(base: Content, ancestor: Content) -> None:
     rows = rows_of(base)
-    assert flat({**rows, **rebase(rows, None, tree_of(ancestor))}) == flat(tree_of(ancestor))
+    assert flat({**rows, **rows_for_published_version(rows, None, tree_of(ancestor))}) == flat(
+        tree_of(ancestor)
+    )
 
 
 def test_busy_paths_are_inherited_until_their_device_settles_them_or_they_expire() -> None:
