@@ -7,6 +7,7 @@ does not merge, so it rejects a working copy that lacks a part of the head.
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -62,7 +63,14 @@ class SharePublisher:
     _file_threads: FileThreads
 
     async def share(self, live: LiveCopy, situation: Situation, step: Share) -> None:
-        """Run a `ShareRequest`, and hand its result or its error to the commands that wait for it."""
+        """Run a `ShareRequest`, and hand its result or its error to the commands that wait for it.
+
+        No other request can replace it meanwhile, because a command suspends the working copy before it sets one.
+
+        If the trackers' response is lost, the version stays pending, and `VersionSender` later records it. The settings
+        are saved at once in that case. A queued request stays and runs again, which finds the version published, and
+        moves a spooled file into place. Any other request ends with its command.
+        """
         request = step.request
         try:
             result = await self._share(live, request)
@@ -167,7 +175,7 @@ class SharePublisher:
         # rejected.
         live.apply(transitions.mark_source)
         try:
-            version = await self._sender.send_version(live, manifest, pending)
+            version = await self._send(live, request, settings, manifest, pending)
         except (TrimaranError, OSError) as error:
             live.apply(transitions.mark_source, is_source=copy.is_source or live.copy.pending is not None)
             is_conflict = isinstance(error, TrimaranError) and error.code == "conflict"
@@ -213,6 +221,23 @@ class SharePublisher:
             )
 
         return await finish_even_if_cancelled(record())
+
+    async def _send(
+        self,
+        live: LiveCopy,
+        request: ShareRequest,
+        settings: FolderConfig,
+        manifest: Manifest,
+        pending: PendingPublish,
+    ) -> t.FileView:
+        """Send a version. If it may have been published without a response, a later `share` leaves out the same files."""
+        try:
+            return await self._sender.send_version(live, manifest, pending)
+        except BaseException:
+            if live.copy.pending is not None and not request.is_spooled:
+                with suppress(OSError):
+                    await finish_even_if_cancelled(self._save_settings(live, settings))
+            raise
 
     async def _next_lineage(self, live: LiveCopy, request: ShareRequest, head: t.FileView) -> Lineage:
         """Return the lineage of the head's successor. It includes the base too, which the trackers may have lost."""
