@@ -358,8 +358,10 @@ class WorkingCopies:
             except OSError:
                 self.add(live)
                 raise
-            del self.records[copy.id]
-        self.on_vacated(copy.group, copy.path, copy.share_id)
+            finally:
+                if live not in self:  # The record is deleted even if the caller was cancelled meanwhile.
+                    del self.records[copy.id]
+                    self.on_vacated(copy.group, copy.path, copy.share_id)
         if not keeps_offers:
             await self.release(copy.group, copy.share_id)
 
