@@ -11,6 +11,17 @@ other side has seen the entry, and has replaced or deleted it. At a path where t
   manifest again, with its old stamps, so its entries stay unless the other version includes the revert. If both
   sides have an entry and neither has reverted, two merges have picked different winners, which is a conflict.
 
+Suppose that version 4 has `a` with stamp 2. Ana's version 5 edits it, so her `a` has stamp 5. Ben's version 6, which also
+builds on 4, deletes `a`. His lineage {1-4, 6} lacks 5, so her entry is new, and survives. Without her edit, its stamp would
+be 2, which he has seen, and the path would be deleted.
+
+Any change must keep these properties:
+
+- The surviving content is the same whichever side is `ours`.
+- Content that a user wrote, and that no user has since replaced or deleted, survives under some name.
+- Content that a user has replaced or deleted returns only through a revert.
+- Two independent merges of the same versions merge without further conflict copies.
+
 Stamps and lineages are claims of editors. False ones can only select among the entries of the two manifests.
 """
 
@@ -108,9 +119,11 @@ def merge_folders(ours: Side, theirs: Side, stamp: int) -> Manifest:
     survivors = {path: surviving_entries(path, ours, theirs) for path in paths}
     deleted = [path for path, entries in survivors.items() if not entries]
     conflicts = {path: list(entries) for path, entries in survivors.items() if len(entries) == 2}
+    # Each call removes only the entries of one side, and decides from the manifests, so their order does not matter.
     _drop_superseded(survivors, ours, theirs)
     _drop_superseded(survivors, theirs, ours)
-    # If each side's user has discarded the other's file, neither has deleted the path.
+    # If the two calls have emptied a conflict, each side's user has discarded the other's file. Neither has deleted the
+    # path, so the conflict comes back.
     survivors |= {path: entries for path, entries in conflicts.items() if not survivors[path]}
     _follow_moves(survivors, deleted, ours, theirs, stamp)
     _drop_repeated_conflicts(survivors)

@@ -49,7 +49,7 @@ from peer.version_fates import Fate, fate_of, version_key
 from trimaran.reports import SyncMode, SyncState
 
 # The steps that apply, most urgent first. `next_step` takes the first step that is not backing off, so the
-# code after a `yield` runs only if that step is backing off. A `Status` ends the search, so it also suppresses
+# code after a `yield` matters only if that step is backing off. A `Status` ends the search, so it also suppresses
 # every later step. Unless it is waiting or syncing, it even cancels a running download and discards its staged files
 # (`PAUSED` keeps them). To hold back one kind of step, do not yield it, and give the reason in `idle_status`.
 Candidates: TypeAlias = Iterator[Step | Status]

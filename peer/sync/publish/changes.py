@@ -58,7 +58,8 @@ class ChangePublisher:
         manifest, whereas `step.parent_id` names the head for the compare-and-set.
 
         If the response is lost, `VersionSender` finishes the publish in later steps, which know only the
-        `PendingPublish`. Anything that must accompany the version therefore belongs in that record.
+        `PendingPublish` and the working copy's record. Anything that must accompany the version belongs in one of them
+        before it is sent.
         """
         folder, head = situation.folder, situation.head
         assert folder is not None
@@ -80,6 +81,7 @@ class ChangePublisher:
         manifest, updates, carried, needs_update = await asyncio.to_thread(
             self._build, situation, delays, parent, changes, busy, lineage
         )
+        # This precedes the request, so that it is saved with the pending version, and also holds if the response is lost.
         if needs_update:
             live.apply(transitions.recheck)
         if manifest is None:

@@ -1,4 +1,18 @@
-"""Keeps `share` from replacing the head with files that would undo changes in it."""
+"""Keeps `share` from replacing the head with files that would undo changes in it.
+
+This applies only to `--replace` without `--force`. Without `--replace`, the caller asks the trackers to create the share,
+and they reject that because the name is taken. *Unseen* versions are other people's, and newer than the base.
+
+    the files                                                              the outcome
+    are a partial download                                                 rejected (`_would_undo`)
+    have the head as their base                                            accepted
+    have an older base, and the user shared the head from a sibling path   accepted, unless there are unseen versions
+    have any other older base                                              rejected (`_would_undo`)
+    have no base, and a sibling source is behind the head                  rejected (`_would_undo`)
+    have no base otherwise                                                 accepted, unless there are unseen versions
+
+Unseen versions do not stop a build job (`_is_build_job`). A *sibling* is another working copy of the share on this device.
+"""
 
 from __future__ import annotations
 
@@ -190,6 +204,7 @@ class ReplaceGuard:
         """Return the files of the base that `share` would drop because they are ignored or not synced. Blocks."""
         copy, folder = live.copy, live.synced_folder
         ignores = ignores_of(copy, folder)
+        # A folder that publishes has the patterns of `share` itself. Any other path has them in its saved settings.
         if folder is None or not folder.publishes:
             folder = folder_settings.for_copy(self._store.database, copy, folder)
         selector, rows = Selector(folder.selection), self._store.index.iter_rows(copy)

@@ -119,7 +119,11 @@ class VersionSender:
         *,
         is_whole: bool,
     ) -> None:
-        """Make a version that was published here the base, and offer it. If `is_whole`, all of it is on disk."""
+        """Make a version that was published here the base, and offer it. If `is_whole`, all of it is on disk.
+
+        Otherwise this marks no path as outstanding. If the rows will differ from the version, as at carried paths, then
+        whoever built the version must have applied `recheck` before sending it. `confirm` relies on that too.
+        """
         copy, previous_share_id = live.copy, live.copy.share_id
         live.apply(transitions.accept_publish, version)
 

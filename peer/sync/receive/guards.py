@@ -172,7 +172,7 @@ def _exposing_links(
 
 
 def _unscanned(job: UpdateJob, rows: Mapping[str, Row]) -> dict[str, PathIssue]:
-    """Return the paths that a two-way folder cannot scan, such as a link in place of a directory.
+    """Return the paths that a merging folder cannot scan, such as a link in place of a directory.
 
     A merge would replace them with a directory that has only the changed files, and the rest would look
     deleted. A directory that a file from the group makes look like a folder with keys is not included, so that a

@@ -148,8 +148,8 @@ class Merger:
             reads_all = job.request is not None and not job.outdated_plans
             look = DiskInspector(tree, copy, rows, store, on_read, reads_all=reads_all)
             blocked = guards.skipped_paths(job, wanted, rows)
-            moved = self._follow_moves(job, rows, wanted, blocked)
-            blocked |= moved
+            awaiting_move = self._follow_moves(job, rows, wanted, blocked)
+            blocked |= awaiting_move
             if job.is_two_way:
                 unmoved = job.live.local.observation.changes.keys() - blocked
                 job.followed += drop_superseded_files(job.live, rows, wanted, look, unmoved)
@@ -171,11 +171,11 @@ class Merger:
                 plan = plan_with(blocked=blocked | protected)
                 # The plan does not report a local change that it cannot revert.
                 plan.issues |= obstacles
-        if moved:
+        if awaiting_move:
             # What both sides have removed does not wait for the move. If its row stayed, and the group put the file
             # back, this device would publish a deletion.
             removed = (rows.keys() - wanted.keys()) & job.live.local.deleted_paths
-            plan.deleted_rows += sorted(path for path in removed if covering_path(path, moved))
+            plan.deleted_rows += sorted(path for path in removed if covering_path(path, awaiting_move))
         return plan
 
     def _subtrees_to_plan(self, job: UpdateJob, manifest: Manifest) -> set[str] | None:
@@ -311,7 +311,11 @@ class Merger:
         return None if all(has_same_content(rows.get(step.path), step.new) for step in steps) else folder
 
     def _trusted_content(self, job: UpdateJob, plan: Plan, rows: Mapping[str, Row]) -> set[bytes]:
-        """Return the content that is in place already, and is known to belong to the group."""
+        """Return the content that is in place already, and is known to belong to the group.
+
+        Trusted content is served. There are three proofs: a row of this working copy has the scope `GROUP`; a two-way
+        folder would publish the file anyway; or `Index.statuses` finds it, which looks only at the group's served content.
+        """
         unchanged = {item.content for item in unchanged_files(plan)}
         trusted = unchanged.intersection(
             row.content for row in rows.values() if row.scope is ContentScope.GROUP
@@ -344,8 +348,8 @@ def _selects_all(job: UpdateJob, manifest: Manifest, wanted: Tree, subtrees: set
 def _needed_files(job: UpdateJob, plan: Plan, trusted: set[bytes]) -> dict[int, bytes]:
     """Return the hashes of the files to download, by their index in the manifest."""
     needed = {item.number: item.content for item in plan.new_files.values()}
-    # Any member can guess a hash, so a local file that merely has the right one stays private until it has been
-    # downloaded too. Where the user has chosen the path, that download is spared, and the file is therefore not served.
+    # Any member can guess a hash, so an untrusted local file with the right one stays private until it has been
+    # downloaded too. A plain `get` and the folder of a single share spare that download, and leave the file private.
     adopts_as_is = job.policy is Policy.ADD or (job.folder is not None and job.folder.is_single_share)
     if not adopts_as_is:
         needed |= {item.number: item.content for item in unchanged_files(plan) if item.content not in trusted}

@@ -6,13 +6,15 @@ A *record* is the saved `FolderConfig` of one target at one path. The database r
 loop the newest one wins. The exclusions of a record that `receives` may only say what not to download. Those of any
 other record, which comes from `share` or a send-only folder, always name private files, and are inherited more widely.
 
-Inheritance errs towards privacy. Patterns pass to every path that may have the same files. *Permissions*, such as
-`allow_secrets`, never pass to another path, another group, or a share that a member has put at the path.
+Inheritance errs towards privacy. Patterns pass to every path that may have the same files, together with their negations,
+which belong to the same choice of files. *Permissions*, such as `allow_secrets`, are never inherited: not by another path,
+by another group, or by a share that a member has put at the path. They only travel with a known move of the files
+(`copy_nested`, `carry_over`).
 
-    the record is                            its patterns pass to
-    of `share` or a send-only folder         an overlapping path, and any path under the name of one of its shares
-    of a folder that receives, and is gone   the same paths, if they already have files, which may have moved there
-    of a folder that receives, and exists    only an overlapping path that already has files
+    the record is                              its patterns pass to
+    of `share` or a send-only folder           an overlapping path, and any path under the name of one of its shares
+    of a receiving folder, stopped or missing  the same paths, if they already have files, which may have moved there
+    of a receiving folder that is running      only an overlapping path that already has files
 
 `_may_have_files_of` implements this table. `for_copy` narrows it for a path that the user did not give to `sync add`, and
 `for_new_folder` also takes over the other options of a folder that the new one replaces.
@@ -102,7 +104,8 @@ def for_new_folder(
         is_replaced = not name and record.state == "synced"
         may_be_copy = record.state != "shared" and mode in (None, record.mode) and has_content(path)
         if record.name == name and (is_replaced or may_be_copy):
-            exclude = _without_negations(record.exclude)  # A negation is a permission too.
+            # A negation can override an ignore rule, so a mere copy of a folder does not get it for its own options.
+            exclude = _without_negations(record.exclude)
             settings = _without_permissions(replace(record, group=group, path=path, exclude=exclude))
     return _resolve(settings, records)
 

@@ -124,7 +124,12 @@ def share_as(copy: WorkingCopy, name: str) -> WorkingCopy:
 
 
 def rename(copy: WorkingCopy, name: str) -> WorkingCopy:
-    """Take another name on disk. A group folder's patterns may select other files under that name."""
+    """Take another name on disk. A group folder's patterns may select other files under that name.
+
+    Only a working copy that does not publish automatically is renamed. Unlike `move_with_folder`, this therefore has no
+    paths in `held`, `unscanned` and `leftovers` to rewrite. The other fields whose paths start with `top` are `issues`,
+    `outstanding` and `hook_output`, which both functions reset.
+    """
     renamed = replace(retry_skipped_paths(copy), path=str(copy.parent / name), hook_output=frozenset())
     return recheck(renamed) if copy.selection.has_name or not copy.is_complete else renamed
 
