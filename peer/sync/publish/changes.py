@@ -54,7 +54,9 @@ class ChangePublisher:
     async def publish(self, live: LiveCopy, situation: Situation, step: Publish) -> None:
         """Publish the base plus the settled local changes.
 
-        Nothing is published if they leave the base as it is. The base need not be the head: `parent` is the base's
+        Nothing is published if they leave the base as it is, unless it is busy and its paths have settled.
+
+        The base need not be the head: `parent` is the base's
         manifest, whereas `step.parent_id` names the head for the compare-and-set.
 
         If the response is lost, `VersionSender` finishes the publish in later steps, which know only the

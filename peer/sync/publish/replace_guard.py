@@ -1,14 +1,15 @@
 """Keeps `share` from replacing the head with files that would undo changes in it.
 
-This applies only to `--replace` without `--force`. Without `--replace`, the caller asks the trackers to create the share,
-and they reject that because the name is taken. *Unseen* versions are other people's, and newer than the base.
+The table applies to `--replace` without `--force`. A mass deletion has its own check and its own option. Without
+`--replace`, other content is not rejected here: the caller asks the trackers to create the share, and they find the name
+taken. *Unseen* versions are newer than the base, and may have other people's work.
 
     the files                                                              the outcome
     are a partial download                                                 rejected (`_would_undo`)
     have the head as their base                                            accepted
     have an older base, and the user shared the head from a sibling path   accepted, unless there are unseen versions
     have any other older base                                              rejected (`_would_undo`)
-    have no base, and a sibling source is behind the head                  rejected (`_would_undo`)
+    have no base, a sibling is a source, and no sibling has the head       rejected (`_would_undo`)
     have no base otherwise                                                 accepted, unless there are unseen versions
 
 Unseen versions do not stop a build job (`_is_build_job`). A *sibling* is another working copy of the share on this device.

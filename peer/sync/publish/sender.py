@@ -122,7 +122,8 @@ class VersionSender:
         """Make a version that was published here the base, and offer it. If `is_whole`, all of it is on disk.
 
         Otherwise this marks no path as outstanding. If the rows will differ from the version, as at carried paths, then
-        whoever built the version must have applied `recheck` before sending it. `confirm` relies on that too.
+        `recheck` must come first. `record_merge` applies it itself. An automatic publish applies it before sending, so
+        that it also holds for `confirm`.
         """
         copy, previous_share_id = live.copy, live.copy.share_id
         live.apply(transitions.accept_publish, version)
@@ -225,8 +226,10 @@ class VersionSender:
     ) -> t.FileView | None:
         """Return the version that an unlisted pending one became, or None if it was rejected.
 
-        Raises `TrimaranError` if the trackers no longer know. The version then stays pending, which stops the folder,
-        until the user has reviewed the files and repeats `sync add`.
+        The trackers remember the outcome of a request for a while. `request-too-old` and `request-mismatch` mean that they
+        cannot repeat it any more. A synced folder would then publish the content again by itself, although it may have been
+        withdrawn. This therefore raises `TrimaranError`, and the version stays pending until the user has reviewed the
+        files and repeats `sync add`. Any other working copy publishes only on request, so the version counts as rejected.
         """
         # The version may have been accepted and then withdrawn. Only a retry with its idempotency key shows that.
         try:

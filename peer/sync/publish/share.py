@@ -1,7 +1,7 @@
 """Executes `share`: publishes everything in a working copy as it is on disk, or nothing.
 
 Unlike an automatic publish, it reads every file, because some change without a trace in their timestamps. It
-does not merge, so it rejects a working copy that lacks a part of the head.
+does not merge, so without `--force` it rejects a working copy that lacks a part of the head.
 """
 
 from __future__ import annotations
@@ -242,7 +242,7 @@ class SharePublisher:
     async def _next_lineage(self, live: LiveCopy, request: ShareRequest, head: t.FileView) -> Lineage:
         """Return the lineage of the head's successor. It includes the base too, which the trackers may have lost."""
         copy = live.copy
-        await self._offers.wait_for_withdrawals(copy.group)  # This loads the era.
+        await self._offers.wait_for_withdrawals(copy.group)  # This loads the group view, and so the timeline.
         sources = [head.lineage]
         if request.replace and copy.base is not None and copy.share_id == head.share_id:
             sources.append(copy.base.lineage)

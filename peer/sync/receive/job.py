@@ -72,7 +72,7 @@ class UpdateJob:
         self.log_subject = self._describe()
         base = copy.base
         self.was_whole = base is not None and base.manifest_id == self.version.manifest_id and copy.is_whole
-        self.outdated_plans = 0
+        self.outdated_plans = 0  # How many plans were dropped because local files had changed.
         self.followed: list[str] = []  # The new paths of the local changes that have followed a move.
         self.out_of_space: dict[str, PathIssue] = {}  # The files that exceed the free space or the quota.
 

@@ -85,6 +85,7 @@ class Merger:
         guard must not assume that it sees the whole version.
         """
         copy, selector = job.copy, Selector(job.selection)
+        # This may precede the replay of the journal. A working copy that has one is unchecked, so everything is planned.
         subtrees = self._subtrees_to_plan(job, manifest)
         follows_links = job.is_partial_get and job.live.synced_folder is None
         wanted = target_entries(manifest, copy.top, selector, subtrees, follows_links=follows_links)

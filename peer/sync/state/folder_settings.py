@@ -101,6 +101,7 @@ def for_new_folder(
     records = [record for record in database.group_settings(group.name) if name or record.receives]
     settings = FolderConfig(group=group, name=name, path=path)
     for record in records:
+        # A device syncs a whole group to one place, so a new group folder takes the place of the previous one.
         is_replaced = not name and record.state == "synced"
         may_be_copy = record.state != "shared" and mode in (None, record.mode) and has_content(path)
         if record.name == name and (is_replaced or may_be_copy):
