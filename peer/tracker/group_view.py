@@ -90,7 +90,6 @@ class GroupView:
 
     def apply(self, change: ShareChange) -> None:
         """Apply a change. If the view already has a later state of the share, the head stays."""
-        assert_on_event_loop()
         share_id, history = change.share_id, self.history(change.share_id)
         if change.revision > max(self.revision, self._ahead.get(share_id, 0)):
             self._ahead[share_id] = change.revision
@@ -105,7 +104,6 @@ class GroupView:
 
     def replace_all(self, heads: Iterable[t.FileView], revision: int) -> None:
         """Replace the shares with a listing at `revision`, except those that have changed since."""
-        assert_on_event_loop()
         self._ahead = {share_id: ahead for share_id, ahead in self._ahead.items() if ahead > revision}
         listed = {head.share_id: head for head in heads}
         for share_id in [*(self.shares.keys() - listed.keys()), *listed]:
@@ -315,6 +313,7 @@ class GroupViews:
         self._update_access(group)
 
     def apply_change(self, key: GroupKey, change: ShareChange) -> None:
+        assert_on_event_loop()
         view = self.get(key)
         if view.lost_reason or (not change.is_event and self._awaits_new_era(view)):
             return
@@ -326,6 +325,7 @@ class GroupViews:
 
     def apply_listing(self, key: GroupKey, listing: t.FilesResponse, stream_revision: int) -> None:
         """Apply a complete listing. The events up to `stream_revision`, which covers its last page, are applied."""
+        assert_on_event_loop()
         self._outage.clear()  # A tracker has responded, so callers must wait for the histories again.
         view = self.get(key)
         view.replace_all(listing.files, listing.revision)

@@ -44,7 +44,7 @@ def child_options(environment: Mapping[str, str] | None = None) -> ChildOptions:
         # Python searches PYTHONPATH before the installed packages. To reverse that, the child's PYTHONPATH
         # starts with the installed locations. Other entries of our `sys.path`, such as the directory of a
         # user's script, are not passed on, and neither are relative entries of PYTHONPATH.
-        package_root = str(Path(__file__).parents[1])
+        package_root = str(Path(__file__).parents[2])
         libraries = (
             *(str(Path(prefix, "lib")) for prefix in (sys.prefix, sys.base_prefix)),
             site.getusersitepackages(),
