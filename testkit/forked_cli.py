@@ -215,6 +215,9 @@ def _fork_daemon(options: bytes, log: BinaryIO, environment: Mapping[str, str] |
     """Replace `trimaran.daemon.lifecycle._launch` with a fork, which avoids starting a new interpreter."""
     from testkit.detached_daemon import main
 
+    # A command that works in several threads could leave one of their locks held in the child.
+    if threading.current_thread() is not threading.main_thread():
+        return _launch(options, log, environment)
     reading, writing = os.pipe()
     if child := os.fork():
         os.close(writing)
