@@ -416,14 +416,17 @@ async def test_a_folder_that_is_missing_while_its_watch_is_set_up_is_still_watch
     pair: Pair, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     away, follow_events = pair.bens.with_name("away"), watcher.Watcher._follow_events
+    is_added = asyncio.Event()
 
     async def move_first(*arguments: Any, **options: Any) -> None:
         monkeypatch.setattr(watcher.Watcher, "_follow_events", follow_events)
+        await is_added.wait()  # `sync add` would download a missing folder again.
         pair.bens.rename(away)
         await follow_events(*arguments, **options)
 
     monkeypatch.setattr(watcher.Watcher, "_follow_events", move_first)
     await pair.ben.sync.add("boats/campaign", pair.bens, busy_timeout_seconds=100)
+    is_added.set()
     await pair.ben.until_sync(lambda report: report.reason_code == "deleted-locally")
     write(away.rename(pair.bens), later="later")
     await arrives(pair.anas / "later", "later")
