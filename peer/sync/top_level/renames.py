@@ -74,6 +74,9 @@ class Renames:
             await self.move_to_trash(copy, "another share has taken its name")
             await self._copies.forget(live)
         else:
+            if situation.head is None:
+                # The other share has replaced this one, even if it was lost, so nobody needs to publish it again.
+                live.apply(transitions.record_removal)
             for name in conflict_copy_paths(copy.top, conflict_label(copy.user, time.time())):
                 with suppress(FileExistsError):
                     await self.rename_on_disk(live, name, "another share has taken its name")
