@@ -124,6 +124,13 @@ class Episodes:
                     self._trace.event(device.name, "answers restore", question.message)
                     with suppress(TrimaranError):
                         await device.call("sync.answer", shared=SHARE, answer="restore")
+        # An earlier deletion of the same hour may have no content left to restore. The user then accepts that one.
+        await asyncio.sleep(30)
+        await self._recover(device)
+        status = await device.status()
+        if status and any(question.published_count and not question.count for question in status.questions):
+            self._trace.event(device.name, "accepts the remaining losses")
+            await device.call("sync.answer", shared=SHARE, answer="delete")
 
     async def _save_everywhere(self, author: Device, paths: list[str]) -> None:
         for path in paths:

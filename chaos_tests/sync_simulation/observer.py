@@ -136,6 +136,11 @@ class Observer:
             self._last_read[device] = tree
             # A local change follows the group's move of its file.
             device.edited_paths.update(path for path, entry in tree.items() if entry in device.edited_files)
+            # A local change of the mode outlasts the group's edit, and then follows a move too.
+            if any(entry.executable for entry in device.edited_files):
+                device.edited_files.update(
+                    entry for path, entry in tree.items() if entry.executable and path in device.edited_paths
+                )
             self._trace.note(device.name, "  has:", describe(tree))
             self._oracle.check_disk(device, tree)
         return tree
