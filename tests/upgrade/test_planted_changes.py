@@ -16,8 +16,8 @@ CHANGES = {
     "stored record": (
         Patch(
             "peer/home/records.py",
-            "FolderConfig(FolderOptions, frozen=True, kw_only=True):",
-            "FolderConfig(FolderOptions, frozen=True, kw_only=True, rename={'quota_bytes': 'quota'}):\n"
+            "FolderConfig(FolderOptions, FolderKind, frozen=True, kw_only=True):",
+            "FolderConfig(FolderOptions, FolderKind, frozen=True, kw_only=True, rename={'quota_bytes': 'quota'}):\n"
             "    quota_bytes: int = 0",
         ),
         "the upgrade has changed options",

@@ -129,7 +129,7 @@ async def evict_trackers(host: Host, node_ids: Collection[str]) -> None:
 async def who_has_control(host: Host) -> str:
     """Return sentences that name the trackers and operators, for the user to check.
 
-    Whoever had a tracker was an operator too. They can have added operators and nodes, which survive a rotation, and can
+    A user who had a tracker was an operator too. They can have added operators and nodes, which survive a rotation, and can
     have erased the record that their device ran a tracker.
     """
     try:

@@ -257,7 +257,7 @@ def _successor(situation: Situation) -> t.FileView | None:
 
 
 def _has_brought_back(situation: Situation, base: t.FileView, other: t.FileView) -> bool:
-    """Whether another share is a deleted one, which somebody who may do so has shared again with the same content."""
+    """Whether another share is a deleted one, which an entitled user has shared again with the same content."""
     copy, folder = situation.copy, situation.folder
     # Any member can publish the manifest of a deleted share. Only its author may thereby bring the content
     # back. Files that were shared from here are the user's own, even if another member published the same

@@ -66,7 +66,7 @@ class Placer:
         copy, folder = job.copy, job.folder
         if folder is None or not folder.quota_bytes:
             return
-        # A replaced file goes to the trash, which makes room when needed. It keeps what was shared from this path, though.
+        # A replaced file goes to the trash, which frees space when needed. It keeps what was shared from this path, though.
         evictable_bytes = sum(
             disk_bytes(step.old.signature.size_bytes)
             for step in plan.puts
