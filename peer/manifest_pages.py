@@ -16,7 +16,6 @@ import msgspec
 from msgspec import Meta, Struct
 from msgspec.structs import replace
 
-from peer.chunks import FILE_BYTES_MAX, HASH_BYTES, blake3_digest
 from peer.compression import DecompressionError, compress, decompress
 from peer.paths import (
     PATH_BYTES_MAX,
@@ -28,6 +27,7 @@ from peer.paths import (
 )
 from state_machine.schema.fields import NonNegativeInt64
 from state_machine.schema.lineage import Stamp
+from trimaran.chunks import FILE_BYTES_MAX, HASH_BYTES, blake3_digest
 from trimaran.decoding import DECODE_ERRORS
 
 T = TypeVar("T")

@@ -11,9 +11,9 @@ from pathlib import Path
 from typing import Any
 from unittest import mock
 
-from peer.chunks import ChunkList, chunk_file
 from peer.paths import METADATA_FOLDER
 from testkit.waiting import until
+from trimaran.chunks import ChunkList, chunk_file
 
 
 def write(

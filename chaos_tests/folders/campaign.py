@@ -36,10 +36,10 @@ from hypothesis.stateful import (
 
 import trimaran
 from chaos_tests.small_disks import SmallDisks, fill
-from peer.chunks import chunk_file
 from peer.paths import METADATA_FOLDER, conflict_original_path
 from testkit.peers.processes import Peer
 from testkit.trackers.processes import Trackers
+from trimaran.chunks import chunk_file
 from trimaran.errors import TrimaranError
 from trimaran.reports import SyncFolder
 

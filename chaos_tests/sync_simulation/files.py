@@ -9,10 +9,10 @@ from pathlib import Path
 from typing import Final, NamedTuple, TypeAlias
 
 from cluster.api import types as t
-from peer.chunks import chunk_file
 from peer.manifest import Manifest
 from peer.paths import with_ancestors
 from peer.storage.ignores import IGNORE_FILE
+from trimaran.chunks import chunk_file
 
 from .disk import walk
 

@@ -17,7 +17,6 @@ from typing import Any, Final
 
 from cluster.client.errors import TrackerError
 from peer.caches import evict_oldest
-from peer.chunks import SMALL_BYTES_MAX, ChunkList, ChunkListError
 from peer.download import errors
 from peer.download.drivers import Drivers
 from peer.download.reading import Reading
@@ -31,6 +30,7 @@ from peer.strategy.bandwidth import DisplayRate
 from peer.swarm.swarm import SwarmKey
 from peer.tracker.agent import TrackerAgent
 from peer.tracker.group_view import GroupView
+from trimaran.chunks import SMALL_BYTES_MAX, ChunkList, ChunkListError
 from trimaran.errors import DeniedError, TrimaranError, UnfinishedError
 from trimaran.reports import Entry
 from trimaran.tasks import TaskSet

@@ -12,7 +12,6 @@ from functools import cache
 from pathlib import Path
 from typing import Final
 
-from peer.chunks import list_bytes_max
 from peer.download import errors
 from peer.home.records import GroupKey
 from peer.manifest import FileEntry
@@ -21,6 +20,7 @@ from peer.storage.index import TrashRow
 from peer.storage.staging import staged_bytes
 from peer.storage.store import Store
 from peer.storage.trash import Trash, total_used_bytes, trash_root
+from trimaran.chunks import list_bytes_max
 from trimaran.errors import NoSpaceError
 from trimaran.formatting import format_size
 from trimaran.hints import command_line

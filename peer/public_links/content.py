@@ -20,7 +20,6 @@ from pathlib import Path
 from typing import Final
 
 from peer.caches import LruCache
-from peer.chunks import SMALL_BYTES_MAX, ChunkList, ChunkListError, buffer_for, hash_chunk_list
 from peer.home.records import GroupKey
 from peer.manifest import FileEntry, Manifest
 from peer.manifest_folder import HASH_GLOB, ManifestFolder
@@ -28,6 +27,7 @@ from peer.storage.index import ContentLocation, FileStatus, disk_bytes
 from peer.storage.staging import sync_new_files
 from peer.storage.store import Store
 from peer.storage.threads import OnRead
+from trimaran.chunks import SMALL_BYTES_MAX, ChunkList, ChunkListError, buffer_for, hash_chunk_list
 from trimaran.system.durable_files import sync_folder
 from trimaran.system.entries import remove_tree
 

@@ -27,7 +27,6 @@ from msgspec import Struct
 
 from cluster.api import types as t
 from cluster.client.errors import TrackerError
-from peer.chunks import blake3_digest
 from peer.download.activity import Activity
 from peer.download.download import Download
 from peer.download.downloads import Downloads
@@ -44,6 +43,7 @@ from peer.storage.store import Store
 from peer.storage.trash import Trash, total_used_bytes
 from peer.tracker.agent import TrackerAgent
 from state_machine import limits
+from trimaran.chunks import blake3_digest
 from trimaran.errors import TrimaranError
 from trimaran.reports import State
 from trimaran.system.entries import remove_tree

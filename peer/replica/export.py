@@ -8,7 +8,6 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from peer.chunks import chunk_file
 from peer.manifest import FileEntry, Manifest
 from peer.replica.directory import (
     REPLICA_FORMAT,
@@ -19,6 +18,7 @@ from peer.replica.directory import (
     read_records,
 )
 from peer.replica.rules import StoredVersion
+from trimaran.chunks import chunk_file
 from trimaran.errors import ConflictError, IntegrityError, NotFoundError
 from trimaran.formatting import format_count, format_names
 from trimaran.hints import command_line

@@ -15,7 +15,6 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from peer.chunks import SMALL_BYTES_MAX, chunk_file
 from peer.home.records import GroupKey
 from peer.manifest import Manifest
 from peer.paths import is_valid_name
@@ -26,6 +25,7 @@ from peer.storage.staged_files import entries_by_hash
 from peer.storage.store import NO_RESOURCES, Store
 from peer.storage.threads import OnRead
 from peer.storage.trash import Origin, Trash, location
+from trimaran.chunks import SMALL_BYTES_MAX, chunk_file
 from trimaran.formatting import format_names
 from trimaran.system.durable_files import drop_cache, sync_folder
 from trimaran.system.entries import PROCESS_UMASK, remove_tree

@@ -20,9 +20,9 @@ from itertools import count
 from pathlib import Path
 from typing import Final, TypeVar
 
-from peer.chunks import Chunk
 from peer.home.records import GroupKey
 from peer.storage.chunk_store import ChunkStore
+from trimaran.chunks import Chunk
 from trimaran.system.durable_files import drop_cache
 
 T = TypeVar("T")

@@ -11,8 +11,8 @@ from pathlib import Path
 import msgspec
 
 from cluster.api.types import FileView
-from peer.chunks import SMALL_BYTES_MAX
 from peer.manifest import FileEntry, Manifest
+from trimaran.chunks import SMALL_BYTES_MAX
 from trimaran.system.durable_files import sync_folder, sync_to_drive, write_durably
 from trimaran.system.entries import Tree
 from trimaran.system.ownership import reject_foreign_owner

@@ -13,9 +13,9 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from peer.chunks import Chunk, blake3_digest
 from peer.home.records import GroupKey
 from peer.manifest_folder import HASH_GLOB
+from trimaran.chunks import Chunk, blake3_digest
 from trimaran.system.durable_files import drop_cache
 from trimaran.system.files import open_for_update, read_at, read_into, write_all
 

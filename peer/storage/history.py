@@ -31,7 +31,6 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from peer.chunks import blake3_digest
 from peer.home.records import GroupKey, WorkingCopy
 from peer.storage.chunk_store import chunk_name
 from peer.storage.eviction import ENTRIES_MAX, most_valuable_first, unabsorbable_rows
@@ -40,6 +39,7 @@ from peer.storage.store import Store, open_in_copy
 from peer.storage.threads import OnRead
 from peer.storage.trash import Origin, Trash, as_snapshot, is_idle, is_in_trash, open_entry, total_used_bytes
 from trimaran.batching import batched
+from trimaran.chunks import blake3_digest
 from trimaran.system.durable_files import sync_all, sync_folder
 from trimaran.system.file_systems import sync_file_system
 from trimaran.system.files import open_regular_file, read_at

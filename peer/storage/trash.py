@@ -26,7 +26,6 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import asdict, replace
 
-from peer.chunks import ChunkList, ChunkListError, buffer_for
 from peer.home.records import GroupKey, WorkingCopy
 from peer.paths import METADATA_FOLDER, PART_BYTES_MAX, base_name, temporary_name
 from peer.storage import sqlite_files
@@ -40,6 +39,7 @@ from peer.storage.index import (
     is_file,
 )
 from peer.storage.store import Store
+from trimaran.chunks import ChunkList, ChunkListError, buffer_for
 from trimaran.system.durable_files import sync_folder, sync_open_folder
 from trimaran.system.entries import PROCESS_UMASK, DirEntryRef, Tree, remove_tree, rename_new
 from trimaran.system.file_systems import sync_at_least

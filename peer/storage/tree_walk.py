@@ -19,7 +19,6 @@ from typing import Final
 
 from msgspec import Struct
 
-from peer.chunks import SMALL_BYTES_MAX
 from peer.home.records import PathIssue
 from peer.manifest import Kind
 from peer.paths import (
@@ -44,6 +43,7 @@ from peer.storage.secret_files import (
     secret_reason,
     secrets_found,
 )
+from trimaran.chunks import SMALL_BYTES_MAX
 from trimaran.errors import Exit, TrimaranError, UsageError
 from trimaran.hints import shell_line
 from trimaran.structs import FrozenStruct

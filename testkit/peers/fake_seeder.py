@@ -12,7 +12,6 @@ from aiohttp import web
 
 from cluster.api import types as t
 from cluster.client.client import TrackerClient
-from peer.chunks import ChunkList
 from peer.manifest import Manifest
 from peer.swarm.messages import ListsBody, PagesBody
 from state_machine.commands import PublishVersion
@@ -20,6 +19,7 @@ from testkit.logins import peer_key_of, peer_of
 from testkit.peers.devices import GROUP, Devices
 from testkit.peers.manifests import Forged
 from testkit.tls import ca_file, peer_server_tls
+from trimaran.chunks import ChunkList
 
 
 class FakeSeeder:

@@ -11,10 +11,10 @@ from typing import NamedTuple, TypeAlias
 
 import msgspec
 
-from peer.chunks import blake3_digest, chunk_file
 from peer.compression import compress
 from peer.manifest import FORMAT, Entry, FileEntry, FolderEntry, LinkEntry, Manifest, Page, Root, path_of
 from peer.paths import is_internal_name
+from trimaran.chunks import blake3_digest, chunk_file
 
 PIECE = 256 << 10
 

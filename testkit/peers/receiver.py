@@ -10,7 +10,6 @@ from typing import Any, Final
 from unittest import mock
 
 from peer.bitfield import mask_indices
-from peer.chunks import SMALL_BYTES_MAX
 from peer.home.home import Home
 from peer.home.records import GroupKey, Selection, StagingRecord, WorkingCopy
 from peer.home.state_db import StateDatabase
@@ -25,6 +24,7 @@ from peer.storage.updates.inspection import DiskInspector
 from peer.storage.updates.recovery import recover
 from peer.storage.updates.updater import Outcome, Updater
 from testkit.peers.manifests import Content, Shared, read_content
+from trimaran.chunks import SMALL_BYTES_MAX
 from trimaran.system import entries
 from trimaran.system.entries import Tree, remove_tree
 

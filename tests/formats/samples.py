@@ -8,13 +8,13 @@ from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager
 from pathlib import Path
 
-from peer.chunks import ChunkList, chunk_file
 from peer.home.home import Home
 from peer.home.records import GroupKey, WorkingCopy
 from peer.home.state_db import StateDatabase
 from peer.manifest import BusyPath, FileEntry, FolderEntry, LinkEntry, Manifest
 from peer.storage.index import Index
 from peer.storage.store import Store
+from trimaran.chunks import ChunkList, chunk_file
 
 GROUP = GroupKey(name="crew", id=4)
 PEER_ID = "a" * 52

@@ -13,7 +13,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from peer.chunks import blake3_digest
 from peer.listing import Folder, Item, Listings, Order, Tree
 from peer.manifest import FileEntry, FolderEntry, LinkEntry, Manifest
 from peer.paths import with_ancestors
@@ -24,6 +23,7 @@ from testkit.peers.devices import Devices, fails, fast
 from testkit.peers.manifests import write_content
 from testkit.trackers.in_memory import unreachable
 from testkit.waiting import until
+from trimaran.chunks import blake3_digest
 from trimaran.errors import TrimaranError
 
 

@@ -15,15 +15,6 @@ from blake3 import blake3
 from hypothesis import given
 from hypothesis import strategies as st
 
-from peer.chunks import (
-    FILE_BYTES_MAX,
-    SMALL_BYTES_MAX,
-    ChunkList,
-    ChunkListError,
-    blake3_digest,
-    chunk_bytes_max,
-    chunk_file,
-)
 from peer.compression import DecompressionError, compress, decompress, zstd
 from peer.manifest import (
     KIB,
@@ -42,6 +33,15 @@ from peer.manifest_pages import PAGE_BYTES_MAX, ManifestMismatchError
 from peer.swarm.pieces import PieceError, unpack
 from state_machine.limits import PIECES_PER_FILE_MAX
 from testkit.peers.manifests import Content, Shared, decode_manifest
+from trimaran.chunks import (
+    FILE_BYTES_MAX,
+    SMALL_BYTES_MAX,
+    ChunkList,
+    ChunkListError,
+    blake3_digest,
+    chunk_bytes_max,
+    chunk_file,
+)
 
 GIB = 1024 * MIB
 HASH = b"h" * 32

@@ -10,11 +10,11 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from peer.chunks import blake3_digest
 from peer.manifest import Entry, FileEntry, FolderEntry, LinkEntry, Manifest, ManifestError, path_of
 from peer.manifest_folder import ManifestFolder, page_name
 from peer.manifest_pages import ManifestMismatchError
 from testkit.peers.manifests import cut_pages, decode_manifest, forge
+from trimaran.chunks import blake3_digest
 
 
 def file(path: str, size_bytes: int = 5, content: str = "") -> FileEntry:

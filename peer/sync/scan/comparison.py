@@ -18,7 +18,6 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from peer.chunks import HASH_BYTES
 from peer.home.records import FolderConfig, HeldChange, PathIssue, WorkingCopy
 from peer.paths import (
     conflict_original_path,
@@ -48,6 +47,7 @@ from peer.sync.private_paths import (
 )
 from peer.sync.state.local_state import Change, Observation
 from peer.sync.state.metadata import is_disk_unavailable
+from trimaran.chunks import HASH_BYTES
 from trimaran.errors import TrimaranError
 from trimaran.system.entries import Tree
 

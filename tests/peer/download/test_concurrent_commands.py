@@ -10,11 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from peer.chunks import Chunk
 from peer.storage.staging import Staging
 from peer.storage.store import has_chunk
 from testkit.peers.devices import Device, Devices, fails
 from testkit.waiting import until
+from trimaran.chunks import Chunk
 from trimaran.reports import DownloadResult, State
 
 SIZE = 4 << 20

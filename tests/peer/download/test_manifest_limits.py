@@ -8,7 +8,6 @@ from pathlib import Path
 
 import pytest
 
-from peer.chunks import blake3_digest
 from peer.home.home import Home
 from peer.manifest import FILES_MAX, MIB, FileEntry, FolderEntry, LinkEntry, Manifest, ManifestError, Root
 from peer.manifest_folder import page_name
@@ -16,6 +15,7 @@ from peer.paths import iter_with_ancestors, with_ancestors
 from testkit.peers.devices import Devices, fails
 from testkit.peers.fake_seeder import fake_seeder
 from testkit.peers.manifests import Forged, cut_pages, decode_manifest, forge
+from trimaran.chunks import blake3_digest
 
 # One character outside the Basic Multilingual Plane makes Python use four bytes for each character of a string.
 WIDE_NAME = "\N{ROCKET}" + "x" * 240

@@ -14,7 +14,6 @@ from unittest.mock import Mock
 import msgspec
 import pytest
 
-from peer.chunks import ChunkList, blake3_digest
 from peer.compression import compress, decompress
 from peer.manifest import FORMAT, FileEntry, FolderEntry, Manifest
 from peer.swarm.messages import PAGES_MAX
@@ -23,6 +22,7 @@ from testkit.peers.devices import Device, Devices, fails
 from testkit.peers.fake_seeder import FakeSeeder, fake_seeder
 from testkit.peers.manifests import Forged, cut_pages, forge
 from testkit.waiting import until
+from trimaran.chunks import ChunkList, blake3_digest
 from trimaran.errors import TrimaranError
 
 PATHS = [f"{number:05}" for number in range(12_000)]

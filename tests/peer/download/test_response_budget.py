@@ -12,7 +12,6 @@ import msgspec
 import pytest
 from aiohttp import web
 
-from peer.chunks import blake3_digest
 from peer.compression import compress
 from peer.manifest import FORMAT, FileEntry, Manifest
 from peer.manifest_pages import PAGE_BYTES_MAX
@@ -22,6 +21,7 @@ from testkit.peers.devices import Devices
 from testkit.peers.fake_seeder import FakeSeeder, fake_seeder
 from testkit.peers.manifests import Forged, Shared
 from testkit.waiting import until
+from trimaran.chunks import blake3_digest
 from trimaran.tasks import cancel_and_wait
 
 SHARES = 7

@@ -23,7 +23,6 @@ from raw_line import RawLine
 
 from cluster.api.tokens import Claims, VerifyingKey, sign_token, verify_token
 from peer.bitfield import to_wire
-from peer.chunks import SMALL_BYTES_MAX
 from peer.home.home import Home
 from peer.home.records import GroupKey, WorkingCopy
 from peer.home.state_db import StateDatabase
@@ -38,6 +37,7 @@ from peer.swarm.messages import NextBody
 from peer.swarm.swarm import Swarm, Swarms
 from peer.sync.planning.next_version import apply_changes, manifest_from_tree
 from testkit.peers.piece_requester import WHOLE_PIECE
+from trimaran.chunks import SMALL_BYTES_MAX
 
 PIECE = 256 << 10
 PIECES = 5

@@ -16,7 +16,6 @@ from typing import Any
 import pytest
 
 from cluster.client.client import TrackerClient
-from peer.chunks import blake3_digest, chunk_file
 from peer.manifest import FileEntry, Manifest
 from testkit.files import write
 from testkit.peers.devices import Device, Devices, fails
@@ -24,6 +23,7 @@ from testkit.peers.fake_seeder import FakeSeeder, fake_seeder
 from testkit.peers.manifests import decode_manifest
 from testkit.peers.raw_member import RawMember, raw_member
 from testkit.waiting import eventually, until
+from trimaran.chunks import blake3_digest, chunk_file
 from trimaran.errors import TrimaranError
 from trimaran.reports import Progress, State
 

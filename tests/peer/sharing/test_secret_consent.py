@@ -7,10 +7,10 @@ from unittest.mock import Mock
 
 import pytest
 
-from peer.chunks import chunk_file
 from testkit.peers.devices import Devices
 from testkit.peers.manifests import write_content
 from testkit.waiting import until
+from trimaran.chunks import chunk_file
 from trimaran.errors import TrimaranError
 
 PRIVATE_KEY = b"-----BEGIN PRIVATE KEY-----\n" + b"A" * 64

@@ -12,10 +12,10 @@ from unittest.mock import Mock
 
 import pytest
 
-from peer.chunks import ChunkList
 from peer.home.records import GroupKey
 from peer.home.state_db import StateDatabase
 from peer.storage.chunk_index import ChunkIndex
+from trimaran.chunks import ChunkList
 
 GROUP = GroupKey("crew", 1)
 DIGESTS = [os.urandom(32) for _ in range(50_000)]

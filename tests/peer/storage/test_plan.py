@@ -6,7 +6,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from peer.chunks import blake3_digest
 from peer.home.records import PathIssue, Selection
 from peer.paths import (
     PART_BYTES_MAX,
@@ -30,6 +29,7 @@ from peer.storage.plan import (
 from peer.storage.unsafe_paths import first_unsafe_path
 from testkit.peers.manifests import Content, Shared
 from testkit.peers.receiver import LABEL
+from trimaran.chunks import blake3_digest
 
 ALL = Selector(Selection())
 SIGNATURE = Signature(1, 1, 1)

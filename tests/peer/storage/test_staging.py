@@ -11,13 +11,13 @@ from pathlib import Path
 import pytest
 
 from peer.bitfield import mask_indices
-from peer.chunks import chunk_bytes_max
 from peer.home.records import GroupKey
 from peer.manifest import FileEntry, Manifest
 from peer.storage.plan import Policy
 from peer.storage.staging import CorruptChunkError, Staging
 from testkit.peers.manifests import Shared, read_content
 from testkit.peers.receiver import CREW, Receiver
+from trimaran.chunks import chunk_bytes_max
 
 FILM = random.Random(1).randbytes(2 << 20)
 CHUNK_MAX = chunk_bytes_max(len(FILM))

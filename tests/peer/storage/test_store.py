@@ -7,7 +7,6 @@ import shutil
 import pytest
 from msgspec.structs import replace
 
-from peer.chunks import blake3_digest
 from peer.home.records import Selection
 from peer.manifest import FileEntry
 from peer.storage.index import NEW_TREE, FileStatus
@@ -16,6 +15,7 @@ from peer.sync.scan.comparison import Comparison
 from testkit.peers import receiver
 from testkit.peers.manifests import Shared, write_content
 from testkit.peers.receiver import CREW, Receiver
+from trimaran.chunks import blake3_digest
 
 GUESS = b"pin=4"
 

@@ -12,7 +12,6 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from peer.chunks import blake3_digest
 from peer.manifest import FileEntry, LinkEntry
 from peer.swarm.client import FetchError, PeerClient, Request
 from peer.swarm.dialer import Dialer, Endpoint
@@ -24,6 +23,7 @@ from testkit.peers.fake_seeder import fake_seeder
 from testkit.peers.manifests import Shared, forge
 from testkit.tls import peer_client_tls, peer_server_tls
 from testkit.waiting import HANG_SECONDS
+from trimaran.chunks import blake3_digest
 from trimaran.errors import Exit
 
 Start = Callable[[asyncio.Transport, int], Awaitable[None]]

@@ -6,11 +6,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from peer.chunks import blake3_digest
 from peer.manifest import Entry, FileEntry, FolderEntry, LinkEntry, Manifest, content_of
 from peer.paths import conflict_original_path
 from peer.sync.planning.divergence import Side, merge_folders
 from state_machine.schema.lineage import Lineage, next_lineage
+from trimaran.chunks import blake3_digest
 
 Tree = dict[str, str]
 _contents = st.sampled_from(["1", "2", "3", "link", "folder"])

@@ -8,7 +8,6 @@ from typing import Any
 
 import pytest
 
-from peer.chunks import blake3_digest
 from peer.manifest import FileEntry, LinkEntry, Manifest
 from state_machine.schema.lineage import Lineage
 from testkit.files import arrives, read, write
@@ -17,6 +16,7 @@ from testkit.peers.fake_seeder import FakeSeeder, fake_seeder
 from testkit.peers.manifests import Forged, decode_manifest
 from testkit.peers.raw_member import raw_member
 from testkit.waiting import eventually, until
+from trimaran.chunks import blake3_digest
 from trimaran.reports import SyncMode, SyncState
 
 PROJECT = "boats/project"

@@ -15,7 +15,6 @@ import pytest
 
 from cluster.client.client import TrackerClient
 from cluster.client.errors import HistoryGone
-from peer.chunks import blake3_digest
 from peer.download.downloads import Downloads
 from peer.manifest import FileEntry, Manifest
 from peer.sync.publish.sender import VersionSender
@@ -28,6 +27,7 @@ from testkit.peers.fake_seeder import fake_seeder
 from testkit.peers.manifests import decode_manifest
 from testkit.peers.synced_notes import SHARE, directory_of, edit, start_syncing, until_current
 from testkit.waiting import eventually, until
+from trimaran.chunks import blake3_digest
 from trimaran.reports import SyncFolder, SyncState
 
 pytestmark = pytest.mark.slow

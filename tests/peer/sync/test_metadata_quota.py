@@ -14,7 +14,6 @@ from typing import Any
 
 import pytest
 
-from peer.chunks import FILE_BYTES_MAX, ChunkList, blake3_digest
 from peer.manifest import MIB, FileEntry, FolderEntry, LinkEntry, Manifest, Root
 from peer.sharing.offer_table import load_offered
 from peer.storage.staging import Staging
@@ -24,6 +23,7 @@ from testkit.files import arrives, disk_space, names, write
 from testkit.peers.devices import Devices, fast
 from testkit.peers.fake_seeder import FakeSeeder, fake_seeder
 from testkit.waiting import eventually, until
+from trimaran.chunks import FILE_BYTES_MAX, ChunkList, blake3_digest
 from trimaran.reports import SyncState
 
 GIB = 1024 * MIB

@@ -17,7 +17,6 @@ import pytest
 
 from cluster.client.client import TrackerClient
 from cluster.client.errors import UnknownOutcome
-from peer.chunks import chunk_file
 from peer.manifest import FileEntry
 from peer.storage.index import Index
 from peer.storage.updates import updater
@@ -28,6 +27,7 @@ from testkit.files import arrives, paths_below, write
 from testkit.peers.devices import Device, Devices, fails, fast
 from testkit.trackers.in_memory import reachable, unreachable
 from testkit.waiting import until
+from trimaran.chunks import chunk_file
 from trimaran.reports import State, SyncState
 from trimaran.system.entries import DirEntryRef, rename_new
 from trimaran.tasks import finish_even_if_cancelled

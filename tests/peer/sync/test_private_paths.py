@@ -8,7 +8,6 @@ from typing import Any
 
 import pytest
 
-from peer.chunks import blake3_digest
 from peer.manifest import FileEntry, FolderEntry, LinkEntry, Manifest
 from peer.patterns import SECRETS, Patterns
 from peer.sync.receive.fetch import FileFetcher
@@ -18,6 +17,7 @@ from testkit.files import arrives, paths_below, read, write
 from testkit.peers.devices import Device, Devices, fast
 from testkit.peers.fake_seeder import fake_seeder
 from testkit.waiting import eventually, until
+from trimaran.chunks import blake3_digest
 
 SHARE = "boats/project"
 PRIVATE = dict.fromkeys((".netrc", ".aws/credentials", "config/prod.yml", "private/diary"), b"private")

@@ -9,7 +9,6 @@ from pathlib import Path
 
 import pytest
 
-from peer.chunks import blake3_digest
 from peer.manifest import BusyPath, FileEntry, FolderEntry, LinkEntry, Manifest
 from peer.storage.plan import FOLDER_ROW
 from peer.sync.state.local_state import Change, LocalState, Observation
@@ -17,6 +16,7 @@ from testkit.files import arrives, names, read, write
 from testkit.peers.devices import Devices, fails, fast
 from testkit.peers.fake_seeder import fake_seeder
 from testkit.waiting import eventually, until
+from trimaran.chunks import blake3_digest
 from trimaran.reports import SyncMode, SyncState
 
 

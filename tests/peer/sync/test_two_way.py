@@ -14,7 +14,6 @@ import pytest
 from cluster.api.types import Problem
 from cluster.client.client import TrackerClient
 from cluster.client.errors import ApiProblem, UnknownOutcome
-from peer.chunks import blake3_digest
 from peer.manifest import FileEntry, Manifest
 from peer.storage.store import Store
 from peer.sync.scan import watcher
@@ -24,6 +23,7 @@ from testkit.peers.fake_seeder import fake_seeder
 from testkit.peers.piece_requester import chunks_in
 from testkit.peers.raw_member import raw_member
 from testkit.waiting import eventually, until
+from trimaran.chunks import blake3_digest
 from trimaran.reports import SyncState
 
 
