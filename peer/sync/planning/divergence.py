@@ -159,14 +159,18 @@ def _drop_superseded(survivors: Survivors, side: Side, other: Side) -> None:
     # an entry that a merge has relocated, such as another device's conflict copy of the same file, and an entry that
     # `side` has seen, such as the old path of a file that `side` has moved. Any other entry is a user's new write. That
     # one survives, so its content needs no second copy.
-    retained_hashes = {
-        file.file_hash
+    retained = {
+        (file.file_hash, file.executable)
         for file in map(other.manifest.find, survivors)
         if file and (file.source_stamp is not None or side.has_seen(file.stamp, other))
     }
     for path, entries in survivors.items():
         file, rival = side.manifest.find(path), other.manifest.find(path)
-        if file is None or file.file_hash in retained_hashes or (rival and rival.file_hash == file.file_hash):
+        if (
+            file is None
+            or (file.file_hash, file.executable) in retained
+            or (rival and rival.file_hash == file.file_hash)
+        ):
             continue
         # The other side once had this content, and now lacks it. Only a revert may bring it back.
         is_restored = side.has_reverted_since(other) and other.has_seen(file.stamp, side)

@@ -112,6 +112,18 @@ def test_merges_with_different_winners_do_not_bring_back_replaced_content() -> N
         assert merged.find("plan") == second.manifest.find("plan")
 
 
+def test_merges_with_different_winners_do_not_undo_a_change_of_mode() -> None:
+    root = version({"plan": "0"})
+    draft, rival = version({"plan": "draft"}, root, 1), version({"plan": "rival"}, root, 2)
+    first = Side(merge_folders(draft, rival, 3), Lineage(((0, 3),)), root.label)
+    script = Manifest.of("folder", [replace(draft.manifest.files[0], executable=True)])
+    final = Side(script.stamped(draft.manifest, 4), Lineage(((0, 1), (4, 4))), root.label)
+    second = Side(merge_folders(final, rival, 5), Lineage(((0, 2), (4, 5))), "ben-2026-01-02")
+    for merged in (merge_folders(first, second, 6), merge_folders(second, first, 6)):
+        drafts = [file for file in merged.files if file.file_hash == blake3_digest(b"draft")]
+        assert [file.executable for file in drafts] == [True]
+
+
 def test_a_conflict_copy_is_dropped_if_its_author_has_written_the_content_again() -> None:
     root = version({"plan": "0"})
     older, newer = version({"plan": "older"}, root, 1), version({"plan": "newer"}, root, 2)
