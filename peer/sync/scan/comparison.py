@@ -98,7 +98,9 @@ class Comparison:
         if folder is not None and is_disk_unavailable(copy, folder):
             found.presence = Presence.AWAY
         elif not copy.exists():
-            found.presence = Presence.DELETED if rows or index.has_rows(copy) else Presence.PRESENT
+            # The journal does not count, because a first download may have been interrupted before it placed anything.
+            was_present = bool(rows) or any(index.iter_rows(copy))
+            found.presence = Presence.DELETED if was_present else Presence.PRESENT
         elif folder is not None:
             if folder.publishes:
                 self._find_publishable(folder, rows, found)

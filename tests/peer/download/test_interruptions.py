@@ -21,7 +21,7 @@ from peer.home.state_db import StateDatabase
 from peer.storage.index import Index
 from peer.storage.staging import Staging
 from peer.sync.state import transitions
-from testkit.files import disk_space, names, random_file, read
+from testkit.files import disk_space, names, random_file, read, write
 from testkit.peers.devices import Device, Devices, fails, fast
 from testkit.tls import ca_file
 from testkit.waiting import until
@@ -487,3 +487,25 @@ async def test_a_download_keeps_its_limit_until_a_command_changes_it(
     # Under its limit, the download would outlast the test's timeout.
     await ben.get("boats/hull.bin", there, down_bytes_per_second=0)
     await repeated
+
+
+async def test_a_share_that_was_never_placed_does_not_count_as_deleted(
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ana, ben = await devices.add("ana"), await devices.add("ben")
+    await ana.share(source := write(tmp_path / "hull", plank="oak", keel="ash"))
+    attempts = []
+
+    def crash(*arguments: object) -> None:
+        attempts.append(arguments)
+        raise OSError(errno.EIO, "the process dies here")
+
+    with monkeypatch.context() as patched:  # The journal has the new files, but none of them arrives.
+        patched.setattr("peer.storage.updates.updater.Updater._sync", crash)
+        patched.setattr(Index, "apply_row_changes", crash)
+        await ben.sync.add("boats", tmp_path / "bens")
+        await until(lambda: attempts)
+        await ben.stop()
+    await ben.start(timings=fast(rescan_seconds=3600))
+    await ben.until_sync(lambda folder: folder.present or folder.skipped)
+    assert read(tmp_path / "bens/hull") == read(source)
