@@ -46,6 +46,7 @@ class Timings(FrozenStruct):
     peer_retry_seconds: float = 1.0  # Before the known peers are asked for a manifest again.
     certify_seconds: float = 60.0  # Between requests for a new certificate.
     flush_seconds: float = 2.0  # Between fsyncs of an unfinished download.
+    piece_read_seconds: float = 2.0  # An upload then sends the part of a piece that it has read.
     stall_seconds: float = 2.0  # A download without progress and without a source then frees its slot.
     turn_seconds: float = 60.0  # A slow download then frees its slot, and continues beside the next one.
     unavailable_seconds: float = 3.0  # A download then places the files that are complete.

@@ -42,6 +42,7 @@ class Failure(Enum):
     REJECTED = "the peer rejected the token"  # 401, 403
     PIECE_MISSING = "the peer does not have the piece"  # 404
     CHUNKS_MISSING = "the peer has only a part of the piece"  # The rest must come from another peer.
+    TRUNCATED = "the peer reads slowly, and has sent a part of the piece"  # It can be asked for the rest.
     STALLED = "the peer stopped sending"
     DISCONNECTED = "the connection failed"
     MALFORMED = "the response does not follow the protocol"

@@ -57,6 +57,7 @@ class SourcePeer:
     in_flight_bytes: int = 0  # What those requests have yet to receive. `OpenRequests` updates all three.
     pipeline_depth_max: int = PIPELINE_DEPTH_MAX  # Lowered by failures, and raised by each verified piece.
     has_sent_piece: bool = False  # A whole piece has arrived, whether or not it was verified.
+    has_sent_part: bool = False  # Its rate means little, because only a part of a response may have been new.
     failures: int = 0  # Failed requests since the last verified piece.
     is_rejecting: bool = False  # The peer rejected our token.
     available_at: float = 0.0  # The earliest time for the next request.

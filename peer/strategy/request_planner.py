@@ -5,6 +5,7 @@
   which pieces it has not yet sent. Other peers are asked for their rarest piece.
 - Endgame: once every missing piece is requested, idle peers are asked for overdue pieces. The first copy
   wins, and the scheduler cancels the other requests.
+- A download may *spare* some peers, such as the publisher. They are not asked while other seeders are much faster.
 - Open requests are limited by the memory budget, the measured bandwidth and the local download limit.
 
 Only the peers in `PeerList.candidates` are considered for free pieces, and each run consumes that set. Code
@@ -13,7 +14,7 @@ that frees a slot or a piece must therefore add the affected peers to it.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Final
 
@@ -34,6 +35,9 @@ LIMITED_AHEAD_SECONDS: Final = 2.0  # Seconds of data to keep requested, at the 
 # Each request must get this much of the local download limit. Senders abort a transfer that is read at about
 # half this rate.
 BYTES_PER_SECOND_PER_REQUEST_MIN: Final = 16384.0
+# A peer is spared while the other seeders are this many times as fast together. It could save at most a third of the time.
+SPARING_FACTOR: Final = 2.0
+SPARING_BYTES_MIN: Final = 1 << 20  # Its rate is not judged before it has sent this much.
 
 
 @dataclass(eq=False)
@@ -47,6 +51,7 @@ class RequestPlanner:
     def __post_init__(self) -> None:
         self._limit_bytes_per_second = 0.0  # The local download limit. 0 means unlimited.
         self._ahead_pieces = 0  # The number of requests that keeps all connections busy.
+        self.may_spare: Callable[[str], bool] = lambda peer_id: False
 
     def set_budget(self, pieces: int, bytes_per_second: float) -> None:
         """Change the limits of memory and of the download rate. With 0 pieces, no further request is made."""
@@ -92,11 +97,22 @@ class RequestPlanner:
             source = self._peers.get(peer_id)
             if source is None or not source.is_connected:
                 continue
-            if source.available_at > now:
-                self._peers.candidates.add(peer_id)  # Keep the peer as a candidate until its backoff ends.
+            if source.available_at > now or self._is_spared(source, now):
+                self._peers.candidates.add(peer_id)  # Keep the peer as a candidate until that ends.
             elif source.has_pipeline_capacity(self._piece_bytes, self._peers.connection_count):
                 sources.append(source)
         return sources
+
+    def _is_spared(self, source: SourcePeer, now: float) -> bool:
+        if source.received_bytes < SPARING_BYTES_MIN or not self.may_spare(source.peer_id):
+            return False
+        others = sum(
+            other.bytes_per_second(now)
+            for other in self._peers.connected()
+            if other.is_complete and other.is_available(now)
+            if not other.has_sent_part and not self.may_spare(other.peer_id)
+        )
+        return others >= SPARING_FACTOR * source.bytes_per_second(now)
 
     def _request_free_pieces(self, sources: list[SourcePeer], now: float) -> None:
         """Deal requests round-robin until every pipeline is full or the total limit is reached."""

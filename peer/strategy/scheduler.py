@@ -14,6 +14,7 @@ pieces that a reader asks for, and never finishes.
 from __future__ import annotations
 
 import random
+from collections.abc import Callable
 from typing import Final, assert_never
 
 from peer.bitfield import PieceSet, mask_from_indices
@@ -117,6 +118,10 @@ class PieceScheduler:
         actions = self._actions.copy()
         self._actions.clear()
         return actions
+
+    def spare(self, is_spared: Callable[[str], bool]) -> None:
+        """Avoid the peers whose ids pass this test, as long as other seeders are much faster."""
+        self._planner.may_spare = is_spared
 
     @property
     def has_listed_peers(self) -> bool:
@@ -282,8 +287,12 @@ class PieceScheduler:
                 source.can_choose = False
                 source.request_failed(now, self._rng)
             case Failure.CHUNKS_MISSING:
+                source.has_sent_part = True
                 if request.index is not None:
                     self.peers.remove_piece(source, request.index)
+            case Failure.TRUNCATED:
+                source.has_sent_part = True
+                source.pipeline_depth_max = 1  # Parallel requests would only wait for the same disk.
             case Failure.REJECTED:
                 source.is_rejecting = True
                 source.request_failed(now, self._rng, REJECTED_SECONDS_MIN)

@@ -50,6 +50,7 @@ class Response(Struct):
     is_compressed: bool = False
     body: memoryview = memoryview(b"")
     path: NetworkPath | None = None
+    is_truncated: bool = False  # The sender ran out of time, and expects a request for the rest of the piece.
 
 
 class Request(Struct, frozen=True):
@@ -175,6 +176,7 @@ def _allocate_response(received: aiohttp.ClientResponse, request: Request) -> Re
     except ValueError as error:
         raise FetchError(Failure.MALFORMED, "a header is not a number") from error
     response = Response(received.status, length, piece, headers.get("Content-Encoding") == "zstd")
+    response.is_truncated = "Trimaran-Truncated" in headers
     if response.status == 200:
         response.body = request.buffer(response)
     elif length <= ERROR_BODY_BYTES_MAX:

@@ -190,6 +190,7 @@ class SyncFolder(FolderOptions, FolderKind):
     ignored: list[Conflict] = []  # Up to 100 paths that are skipped on purpose. They do not affect the state.
     unpublished: list[str] = []  # Up to 100 paths with local changes that the group does not have.
     missing: list[str] = []  # Up to 100 paths that are being downloaded.
+    missing_count: int = 0  # The number of all such paths.
     # Up to 10 shares of a publishing folder whose current version is complete on no other device.
     only_copies: list[str] = []
     # The devices that still need those shares, or that have what a stalled download lacks. Each is
@@ -251,7 +252,10 @@ class Rollout(FrozenStruct):
     def sync_hint(self) -> str:
         """A hint for when no device syncs the share."""
         check = "Check the name of the key. " if self.key else ""
-        return f"{check}On each device that should have it: {command_line('sync add', self.group)}"
+        return (
+            f"{check}Only synced folders and mirrors are listed, and no program that calls `cached_path`. "
+            f"On each device that should have it: {command_line('sync add', self.group)}"
+        )
 
     @property
     def summary(self) -> str:

@@ -140,7 +140,7 @@ class FolderReports:
             )
 
         report.unpublished.extend(self._unshared_entries(folder, entries))
-        present, pending, states = 0, 0, set()
+        present, pending, missing_count, states = 0, 0, 0, set()
         for name, head, live, status, has_arrived in self.folder_shares(folder):
             if live is not None:
                 report.conflicts.extend(self._conflicts(live, folder))
@@ -150,6 +150,7 @@ class FolderReports:
                 # Until the driver starts, a thread may still be preparing the staging folder.
                 if live.download and live.download.driver and live.download.staging:
                     unfinished = live.download.staging.unfinished_paths()[:PATHS_MAX]
+                    missing_count += live.download.count_missing_files()
                     is_folder = live.download.version.kind == "folder"
                     report.missing.extend(
                         f"{live.copy.path}/{path}" if is_folder else live.copy.path for path in unfinished
@@ -192,6 +193,7 @@ class FolderReports:
             conflicts=sorted(report.conflicts, key=lambda conflict: conflict.path),
             unpublished=sorted(report.unpublished)[:PATHS_MAX],
             missing=sorted(report.missing)[:PATHS_MAX],
+            missing_count=missing_count,
         )
         return self.with_known_state(report)
 

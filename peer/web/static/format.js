@@ -41,12 +41,11 @@ export const formatTime = (when) => `${formatDate(when)}, ${new Date(when).toTim
 
 export const NAMES_SHOWN = 5;
 
-/** Join names as "a, b and c". Names beyond `NAMES_SHOWN` are only counted. */
-export function formatList(names, conjunction = "and") {
-  const all =
-    names.length > NAMES_SHOWN
-      ? [...names.slice(0, NAMES_SHOWN), `${names.length - NAMES_SHOWN} more`]
-      : names;
+/** Join names as "a, b and c". Names beyond `NAMES_SHOWN` are only counted. `total` is Infinity if it is unknown. */
+export function formatList(names, conjunction = "and", total = names.length) {
+  const shown = names.slice(0, NAMES_SHOWN);
+  const others = Number.isFinite(total) ? (total - shown.length).toLocaleString("en-US") : "many";
+  const all = total > shown.length ? [...shown, `${others} more`] : shown;
   return all.length > 1 ? `${all.slice(0, -1).join(", ")} ${conjunction} ${all.at(-1)}` : all.join("");
 }
 

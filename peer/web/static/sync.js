@@ -76,6 +76,8 @@ function shortPath(folder, absolutePath) {
   return (folder.name && inner) || path;
 }
 
+const PATHS_MAX = 100; // A report lists at most this many paths of each kind.
+
 /** Format the devices that a folder waits for, such as "Ana's laptop (offline)". */
 const awaitedDevices = (folder) => formatList(folder.waiting_for.map((device) => device.replace("/", "'s ")));
 
@@ -99,8 +101,7 @@ export function SyncState({ folders }) {
     folder.mode === "receive-only" ? [] : folder.unpublished,
   ).length;
   const waits = ["offline", "paused"].includes(state) && count > 0;
-  // A report lists at most 100 paths.
-  const changes = count < 100 ? pluralize(count, "change waits", "changes wait") : "many changes wait";
+  const changes = count < PATHS_MAX ? pluralize(count, "change waits", "changes wait") : "many changes wait";
   return html`<span class="sync-state state ${tone}"><${Icon} name=${icon}/>${waits ? `${text}: ${changes}` : text}</span>`;
 }
 
@@ -164,18 +165,31 @@ function SyncedFolder({ folder, members, filesOf, userHome }) {
 
 /** What a folder is waiting for, and what it leaves out, as labelled rows. */
 function Activity({ folder }) {
-  const names = (paths) => formatList(paths.map((path) => shortPath(folder, path)));
+  const names = (paths, total) => {
+    const short = paths.map((path) => shortPath(folder, path));
+    return short.length > 0 && formatList(short, "and", total);
+  };
+  const totalIfCut = (paths) => (paths.length < PATHS_MAX ? undefined : Infinity);
   const asked = folder.questions.flatMap((question) => question.paths);
   const rows = [
     [
       folder.mode === "receive-only" ? "Not shared" : "Not published yet",
-      names(folder.unpublished.filter((path) => !asked.includes(path))),
+      names(
+        folder.unpublished.filter((path) => !asked.includes(path)),
+        totalIfCut(folder.unpublished),
+      ),
     ],
-    ["To download", names(folder.missing)],
+    ["To download", names(folder.missing, folder.missing_count)],
     ["No other full copy", formatList(folder.only_copies)],
     [isSending(folder) ? "Stay online for" : "Waiting for", awaitedDevices(folder)],
     ["Left out here", formatList(deselectedPaths(folder))],
-    ["Ignored", names(folder.ignored.map(({ path }) => path))],
+    [
+      "Ignored",
+      names(
+        folder.ignored.map(({ path }) => path),
+        totalIfCut(folder.ignored),
+      ),
+    ],
   ].filter(([, text]) => text);
   return (
     rows.length > 0 &&

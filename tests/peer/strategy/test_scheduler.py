@@ -658,3 +658,55 @@ def test_a_move_ends_the_connection_backoff(event: ev.Event, address: str) -> No
     assert not of(ev.Connect, download.actions(now + 1))
     download.feed(event, now + 1)
     assert of(ev.Connect, download.actions(now + 1)) == [ev.Connect("a", (address,))]
+
+
+@pytest.mark.parametrize(
+    ("other_seconds", "ends_at", "least", "most"),
+    [(0.01, None, 4, 10), (0.1, None, 170, 230), (0.01, 1.0, 280, 310)],
+    ids=["a fast seeder", "an equal seeder", "a fast seeder that stops"],
+)
+def test_the_publisher_is_spared_only_while_others_are_much_faster(
+    other_seconds: float, ends_at: float | None, least: int, most: int
+) -> None:
+    download, seconds_per_piece = scheduler(400), {"publisher": 0.1, "other": other_seconds}
+    download.spare(lambda peer_id: peer_id == "publisher")
+    for peer_id in seconds_per_piece:
+        download.feed(ev.Connected(peer_id, full_mask(400)), 0.0)
+    due: dict[int, tuple[float, ev.RequestPiece]] = {}
+    busy_until = dict.fromkeys(seconds_per_piece, 0.0)
+    for tick in range(20_000):
+        now = tick * 0.005
+        for action in of(ev.RequestPiece, download.actions(now)):
+            busy_until[action.peer_id] = (
+                max(now, busy_until[action.peer_id]) + seconds_per_piece[action.peer_id]
+            )
+            if action.peer_id == "publisher" or ends_at is None or now < ends_at:
+                due[action.request] = busy_until[action.peer_id], action
+        for request in [request for request, (at, _) in due.items() if at <= now]:
+            deliver(download, request, due.pop(request)[1].index, now)
+    assert download.picker.is_complete
+    assert least <= download.peers["publisher"].received_bytes // PIECE <= most
+
+
+@pytest.mark.parametrize("failure", [Failure.TRUNCATED, Failure.CHUNKS_MISSING])
+def test_a_seeder_that_pads_its_responses_does_not_displace_the_publisher(failure: Failure) -> None:
+    download = scheduler(400)
+    download.spare(lambda peer_id: peer_id == "publisher")
+    for peer_id in ("publisher", "hostile"):
+        download.feed(ev.Connected(peer_id, full_mask(400)), 0.0)
+    waiting: list[ev.RequestPiece] = []
+    for tick in range(1, 5000):
+        now = tick * 0.01
+        if tick % 10 == 0 and waiting:
+            action = waiting.pop(0)
+            deliver(download, action.request, action.index, now)
+        for action in of(ev.RequestPiece, download.actions(now)):
+            if action.peer_id == "publisher":
+                waiting.append(action)
+            elif not download.peers["hostile"].received_bytes:
+                deliver(download, action.request, action.index, now + 0.001)
+            else:
+                download.feed(ev.PieceArrived(action.request), now + 0.001)
+                download.feed(ev.PieceFailed(action.request, failure), now + 0.001)
+                download.feed(ev.Have("hostile", full_mask(400)), now + 0.001)
+    assert download.peers["publisher"].received_bytes > 390 * PIECE
