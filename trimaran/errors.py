@@ -76,6 +76,8 @@ class TrimaranError(Exception):
         self.outcome = outcome
         self.hint = hint
         self.details = details
+        for line in filter(None, (*details, hint)):
+            self.add_note(line)  # Notes appear in tracebacks.
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Support pickling, so that a `multiprocessing` worker can pass the error to its parent."""
@@ -136,7 +138,7 @@ class ErrorDocument(Struct, frozen=True, omit_defaults=True):
         return cls(error.code, message, error.outcome, hint, tuple(details))
 
     def to_error(self, exit_code: Exit) -> TrimaranError:
-        error = TrimaranError(
+        return TrimaranError(
             self.message,
             exit_code=exit_code,
             code=self.code,
@@ -144,9 +146,6 @@ class ErrorDocument(Struct, frozen=True, omit_defaults=True):
             hint=self.hint,
             details=self.details,
         )
-        for line in filter(None, (*self.details, self.hint)):
-            error.add_note(line)  # Notes appear in tracebacks.
-        return error
 
 
 def usage_error(message: str, hint: str = "", *, code: str = "usage") -> TrimaranError:

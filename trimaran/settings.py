@@ -67,6 +67,9 @@ SETTINGS: Final = {
         "auto",
         "Space for old versions, like 20G; 0 is unlimited. auto is a tenth of the free space, up to 10G.",
     ),
+    "cache_dir": Setting(
+        absolute_path, "", "The directory for the versions that cached_path returns, if not in the home."
+    ),
     "cache_size": Setting(
         parse_size, "50G", "Space for the versions that cached_path returns; 0 is unlimited."
     ),

@@ -1,56 +1,73 @@
-"""The version cache of a home: one read-only directory for each version that `cached_path` has returned.
+"""The version cache: one read-only directory for each version that `cached_path` has returned. It has no keys.
 
-    version-cache/lock
-    version-cache/SHARE/staging/             The files of an unfinished download.
-    version-cache/SHARE/N-MANIFEST/record    A `VersionRecord`.
-    version-cache/SHARE/N-MANIFEST/files/    The content. Unchanged files are hard links to those of other versions.
+    CACHE/.trimaran-cache             The marker. Its owner writes the cache, and its readers may read new shares.
+    CACHE/lock                        Makes checking the last use of a version and removing it atomic.
+    CACHE/SHARE/lock                  Held by the daemon that downloads a version of this share.
+    CACHE/SHARE/staging-ID/           The files of an unfinished download.
+    CACHE/SHARE/N-ID/files/           The content.
+    CACHE/SHARE/N-ID/record           A `VersionRecord`. It is named `partial-record` while only a part is cached.
+    CACHE/SHARE/N-ID/manifest/        The manifest and the chunk lists, with which any home can serve the version.
 
-SHARE has a hash of GROUP/NAME. Only the daemon adds a version, by renaming its complete and durable directory into
-place. Any process may look one up or remove one, without a daemon. The modification time of a version's directory is
-its last use. The lock makes checking that time and removing the version atomic.
+SHARE has a hash of GROUP/NAME, and each ID also depends on the cluster and the group's id. Only a daemon adds files
+(`peer/cache/`). It writes the record last, so a file that no record lists does not count. Any process may look a version
+up or remove it. The modification time of a version's directory is its last use.
+
+A cluster is identified by the pin of its CA, which an access key contains too.
 """
 
 from __future__ import annotations
 
+import fnmatch
 import hashlib
 import os
 import shutil
+import stat
 import time
 import uuid
-from collections import Counter
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager, suppress
 from datetime import UTC, datetime
+from functools import lru_cache
 from pathlib import Path
 from typing import Final, NamedTuple
 
 import msgspec
 from msgspec import Struct
+from msgspec.structs import replace
 
+from trimaran.chunks import chunk_file
+from trimaran.errors import ConflictError, DeniedError
 from trimaran.reports import CachedVersion
 from trimaran.system import locks
+from trimaran.system.durable_files import write_durably
+from trimaran.system.files import create_file, open_for_update
+from trimaran.system.ownership import is_owned_by_user, is_trusted, reject_planted_path
 
 PROTECTED_SECONDS: Final = 86_400  # A version is never evicted this soon after a use.
-CACHE_DIRECTORY: Final = "version-cache"
+LOCK_SECONDS_MAX: Final = 2.0  # The cache's lock is held for a moment, unless its holder is frozen.
+CACHE_DIRECTORY: Final = "version-cache"  # The default cache, in the home.
+CACHE_MARKER: Final = ".trimaran-cache"
 SHARE_PREFIX: Final = "share-"
+LOCK: Final = "lock"
 FILES: Final = "files"
 RECORD: Final = "record"
+PARTIAL_RECORD: Final = "partial-record"  # Release 1.0 would take any `record` for that of a whole version.
 WITHDRAWN: Final = "withdrawn"  # A marker beside the record. Only a pinned call returns such a version.
-STAGING: Final = "staging"
-BUILDING: Final = "building"  # A version's directory before it is complete.
-# The cache may be a link to a directory that has other content, which must never be deleted.
+# The pin in the records of release 1.0. Such a version belongs to the home in which the cache is.
+UNKNOWN_PIN: Final = ""
+# The cache may be a directory that has other content, which must never be deleted.
 _ANY_SHARE: Final = SHARE_PREFIX + "[0-9a-f]" * 32
 
 
 class CachedFile(Struct, frozen=True, array_like=True, gc=False):
-    """A file as it was written. If its size or time differs now, it was modified despite its mode."""
+    """A file as it was written. If its size or time differs now, it was modified or copied."""
 
     path: str
     file_hash: bytes
     executable: bool
     size_bytes: int
     mtime_ns: int
-    inode: int
+    inode: int  # Only release 1.0 reads this.
 
 
 class VersionRecord(Struct, frozen=True):
@@ -61,19 +78,39 @@ class VersionRecord(Struct, frozen=True):
     version: int
     version_id: int
     manifest_id: str
-    size_bytes: int
-    # The files whose chunk lists the home keeps, so that later versions can reuse them.
-    chunked_hashes: list[bytes]
+    size_bytes: int  # Of the cached files.
+    chunked_hashes: list[bytes]  # The cached files that have chunk lists.
     encoded_files: bytes  # Listings do not need `files`, so it is decoded separately.
+    ca_pin: str = UNKNOWN_PIN
+    shared_by: str = ""
+    # The patterns of each call that has asked for a part. It is empty if the version is whole.
+    selections: list[tuple[str, ...]] = []
 
     def files(self) -> list[CachedFile]:
         return msgspec.msgpack.decode(self.encoded_files, type=list[CachedFile])
+
+    def covers(self, patterns: Sequence[str]) -> bool:
+        """Whether all files that match the patterns are known to be cached. No patterns mean the whole version."""
+        if not self.selections or tuple(patterns) in self.selections:
+            return True
+        folders = tuple(f"{first}/" for first, *others in self.selections if first[:1] == "/" and not others)
+        return bool(patterns) and all(f"{pattern}/".startswith(folders) for pattern in patterns)
+
+    def save(self, directory: Path) -> None:
+        """Write the record durably into a version's directory. Raises OSError."""
+        path = directory / (PARTIAL_RECORD if self.selections else RECORD)
+        write_durably(path, msgspec.msgpack.encode(self))
+        with suppress(PermissionError):  # Some file systems do not support modes.
+            path.chmod(0o644)  # Only the share's directory restricts access, and not the umask.
+        if not self.selections:
+            (directory / PARTIAL_RECORD).unlink(missing_ok=True)
 
 
 class StoredVersion(NamedTuple):
     directory: Path
     used_at: float  # Unix time.
     record: VersionRecord
+    signature: tuple[int, int]  # The size and the time of the record's file.
 
     def report(self) -> CachedVersion:
         return CachedVersion(
@@ -83,113 +120,261 @@ class StoredVersion(NamedTuple):
             path=str(self.directory / FILES),
             size_bytes=self.record.size_bytes,
             used_at=f"{datetime.fromtimestamp(self.used_at, UTC):%Y-%m-%dT%H:%M:%SZ}",
+            is_partial=bool(self.record.selections),
         )
+
+    def intact_files(self) -> list[CachedFile]:
+        """Return the files that still have their content, with their current times. Raises OSError.
+
+        A file is hashed only if its time has changed, which copying the cache into an image may do too.
+        """
+        intact, root = [], str(self.directory / FILES)
+        for file in self.record.files():
+            with suppress(FileNotFoundError, NotADirectoryError):
+                status = os.lstat(f"{root}/{file.path}")
+                if status.st_size != file.size_bytes or not stat.S_ISREG(status.st_mode):
+                    continue
+                if status.st_mtime_ns == file.mtime_ns:
+                    intact.append(file)
+                elif _file_hash(f"{root}/{file.path}", file.size_bytes, status.st_ctime_ns) == file.file_hash:
+                    intact.append(replace(file, mtime_ns=status.st_mtime_ns))
+        return intact
+
+
+@lru_cache(maxsize=4096)  # A read-only cache cannot record the result.
+def _file_hash(path: str, size_bytes: int, _changed_at_ns: int) -> bytes:
+    with Path(path).open("rb") as file:
+        return chunk_file(file, size_bytes).file_hash
 
 
 class VersionCache:
-    """Finds and removes cached versions. All methods block, and may raise `OSError`."""
+    """Finds and removes the versions in the directory `root`. All methods block, and may raise `OSError`.
 
-    def __init__(self, home: Path) -> None:
-        self._root = home / CACHE_DIRECTORY
+    Lookups see only the versions of the cluster with one of these `pins`, or with None those of any cluster. Removal
+    applies to all clusters.
+    """
+
+    def __init__(self, root: Path, pins: Collection[str] | None = None) -> None:
+        self.root = root
+        self._pins = pins
 
     def share_directory(self, group: str, name: str) -> Path:
-        digest = hashlib.sha256(os.fsencode(f"{group}/{name}")).hexdigest()
-        return self._root / f"{SHARE_PREFIX}{digest[:32]}"
+        return self.root / f"{SHARE_PREFIX}{short_digest(group, name)}"
 
-    def version_directory(self, group: str, name: str, number: int, manifest_id: str) -> Path:
-        return self.share_directory(group, name) / f"{number}-{manifest_id[:32]}"
+    # --- Lookups ---
 
-    def find(self, group: str, name: str, number: int | None) -> StoredVersion | None:
-        """Return a complete version, and mark it as used. None selects the highest that is not known to be withdrawn."""
-        directories = self.share_directory(group, name).glob(f"{number or '[0-9]*'}-*")
-        for directory in sorted(directories, key=lambda path: -int(path.name.partition("-")[0])):
-            if (number or not (directory / WITHDRAWN).exists()) and (version := self.use(directory)):
+    def find(
+        self, group: str, name: str, number: int | None, patterns: Sequence[str] = ()
+    ) -> StoredVersion | None:
+        """Return a version that passes `use`. None selects the highest that is not known to be withdrawn.
+
+        Without `pins`, this raises `ConflictError` if several clusters or groups have a share with this name.
+        """
+        share = self.share_directory(group, name)
+        # Only a caller without a cluster has to read the records of the other versions.
+        versions = self.versions(share, number=None if self._pins is None else number)
+        if self._pins is None:
+            self._reject_if_ambiguous([version.record for version in versions])
+        for version in sorted(versions, key=lambda version: -version.record.version):
+            is_wanted = (
+                version.record.version == number if number else not (version.directory / WITHDRAWN).exists()
+            )
+            if is_wanted and self.use(version, patterns):
                 return version
         return None
 
-    def use(self, directory: Path) -> StoredVersion | None:
-        """Mark a version as used, and return it. None if it is not cached, or if a file is missing or has another size."""
-        # The cache may be missing, or read-only as in a container image. Images do not preserve times either.
-        with suppress(OSError), self._locked(is_shared=True):
-            os.utime(directory)
-        with suppress(FileNotFoundError, msgspec.DecodeError):
-            version, root = _load(directory), str(directory / FILES)
-            if all(
-                os.lstat(f"{root}/{file.path}").st_size == file.size_bytes for file in version.record.files()
-            ):
-                return version
-        return None
+    def _reject_if_ambiguous(self, records: Sequence[VersionRecord]) -> None:
+        pins = {record.ca_pin for record in records} - {UNKNOWN_PIN}
+        if len(pins) > 1 or len({record.group_id for record in records}) > 1:
+            raise ConflictError(
+                f"The cache {self.root} has {records[0].group}/{records[0].name} of several clusters.",
+                code="other-cluster",
+                hint="Set TRIMARAN_KEY to an access key of the right one, or give each cluster its own cache.",
+            )
+
+    def use(self, version: StoredVersion, patterns: Sequence[str] = ()) -> bool:
+        """Mark a version as used, and return whether it has the selected files, and all its files are intact."""
+        if not version.record.covers(patterns):
+            return False
+        # The cache may be read-only, as in a container image.
+        with suppress(OSError), self._locked_if_possible(is_shared=True):
+            os.utime(version.directory)
+        recorded, intact = version.record.files(), version.intact_files()
+        if len(intact) < len(recorded):
+            return False
+        if intact != recorded:
+            with suppress(OSError):
+                # A daemon may have added files meanwhile.
+                if _record_file(version.directory)[1] == version.signature:
+                    replace(version.record, encoded_files=msgspec.msgpack.encode(intact)).save(
+                        version.directory
+                    )
+        return True
+
+    def versions(
+        self,
+        share: Path | None = None,
+        *,
+        number: int | None = None,
+        known: Mapping[Path, StoredVersion] | None = None,
+    ) -> list[StoredVersion]:
+        """Return the versions, or those in one share's directory, least recently used first.
+
+        The records in `known`, by directory, are read again only if they have changed.
+        """
+        found = []
+        for directory in self._subdirectories(share, f"{number or '[0-9]*'}-*"):
+            # One unreadable version must not hide all others.
+            with suppress(FileNotFoundError if share else OSError, msgspec.DecodeError):
+                version = _load(directory, (known or {}).get(directory))
+                record = version.record
+                # A user who may write to the root can swap the directories of two shares.
+                is_in_place = directory.parent == self.share_directory(record.group, record.name)
+                if is_in_place and (self._pins is None or record.ca_pin in self._pins):
+                    found.append(version)
+        return sorted(found, key=lambda version: version.used_at)
+
+    def _subdirectories(self, share: Path | None, pattern: str) -> Iterator[Path]:
+        """Yield the matching directories of one share or of all. Raises `TrimaranError` for what may be planted."""
+        try:
+            root_status = self.root.stat()
+        except (FileNotFoundError, NotADirectoryError):
+            return
+        # This is checked each time, because a directory in /tmp may disappear, and another user may then create it.
+        reject_planted_path(self.root)
+        for entry in (self.root / CACHE_MARKER, *([share] if share else self.root.glob(_ANY_SHARE))):
+            try:
+                status = entry.lstat()
+            except (FileNotFoundError, NotADirectoryError):
+                continue
+            if status.st_uid != root_status.st_uid and not is_trusted(status, self.root):
+                if entry.name != CACHE_MARKER and share is None:
+                    continue
+                raise DeniedError(
+                    f"{entry} belongs neither to you nor to the owner of the cache, so it is not safe to use.",
+                    code="foreign-folder",
+                    hint="Set TRIMARAN_CACHE_DIR to a directory that belongs to the user who fills it.",
+                )
+            if stat.S_ISDIR(status.st_mode):
+                names = []
+                with suppress(FileNotFoundError if share else OSError), os.scandir(entry) as found:
+                    names = [child.name for child in found if child.is_dir(follow_symlinks=False)]
+                yield from (entry / name for name in fnmatch.filter(names, pattern))
 
     def set_withdrawn(self, directory: Path, *, is_withdrawn: bool) -> None:
-        """Set whether unpinned calls must not fall back to a version. This does not count as a use."""
+        """Set whether unpinned calls must not fall back to a version, if the cache is writable. This is no use of it."""
         marker = directory / WITHDRAWN
         if marker.exists() == is_withdrawn:
             return
-        with suppress(FileNotFoundError), self._locked():
+        with suppress(OSError), self._locked_if_possible():
             used_at = directory.stat().st_mtime
             if is_withdrawn:
-                marker.touch()
+                create_file(marker, 0o644).close()
             else:
                 marker.unlink()
             os.utime(directory, (used_at, used_at))
 
-    def versions(self, share: Path | None = None) -> list[StoredVersion]:
-        """Return all versions, or those in one share's directory, least recently used first."""
-        found = []
-        for path in self._root.glob(f"{share.name if share else _ANY_SHARE}/[0-9]*/{RECORD}"):
-            with suppress(FileNotFoundError, msgspec.DecodeError):
-                found.append(_load(path.parent))
-        return sorted(found, key=lambda version: version.used_at)
+    # --- Removal ---
 
     def evict(self, budget_bytes: int) -> None:
         """Remove the least recently used versions until the others fit the budget, or are all protected."""
-        versions = self.versions()
-        if sum(version.record.size_bytes for version in versions) > budget_bytes:
-            links = Counter(
-                (file.inode, file.size_bytes) for version in versions for file in version.record.files()
-            )
-            for version in versions:
-                if sum(size_bytes for _, size_bytes in links) <= budget_bytes:
-                    break
-                if self._retire(version.directory, PROTECTED_SECONDS):
-                    links -= Counter((file.inode, file.size_bytes) for file in version.record.files())
-        for unfinished in (
-            *self._root.glob(f"{_ANY_SHARE}/{STAGING}"),
-            *self._root.glob(f"{_ANY_SHARE}/{BUILDING}"),
-        ):
-            self._retire(unfinished, PROTECTED_SECONDS)
-        self._delete_retired()
+        versions = VersionCache(self.root).versions()
+        self._remove_oldest(versions, sum(version.record.size_bytes for version in versions) - budget_bytes)
+
+    def free_space(self, lacking_bytes: int) -> bool:
+        """Remove unprotected versions until this much is freed, and return whether anything was removed.
+
+        If they are too small in total, they all stay, because callers can still fall back to them.
+        """
+        versions = VersionCache(self.root).versions()
+        expired = [version for version in versions if time.time() - version.used_at >= PROTECTED_SECONDS]
+        is_enough = sum(version.record.size_bytes for version in expired) >= lacking_bytes
+        return self._remove_oldest(versions, lacking_bytes if is_enough else 0)
+
+    def _remove_oldest(self, versions: Sequence[StoredVersion], size_bytes: int) -> bool:
+        """Remove abandoned downloads, and unprotected versions of this total size. Return whether there were any."""
+        for directory in set(self._subdirectories(None, "*")) - {version.directory for version in versions}:
+            self._retire(directory, PROTECTED_SECONDS)
+        for version in versions:
+            if size_bytes > 0 and self._retire(version.directory, PROTECTED_SECONDS):
+                size_bytes -= version.record.size_bytes
+        return self._delete_retired()
 
     def clear(self, *, in_use: bool) -> list[StoredVersion]:
         """Remove the unprotected versions, or with `in_use` all of them, and return them."""
-        versions = self.versions()
-        for directory in list(self._root.glob(f"{_ANY_SHARE}/*/")):
+        versions = VersionCache(self.root).versions()
+        for directory in list(self._subdirectories(None, "*")):
             self._retire(directory, None if in_use else PROTECTED_SECONDS)
         self._delete_retired()
         return [version for version in versions if not version.directory.exists()]
 
     def _retire(self, directory: Path, unused_seconds: float | None) -> bool:
         """Rename a directory for deletion, unless it was used within `unused_seconds`. Return whether it is gone."""
-        with suppress(FileNotFoundError), self._locked():
+        with self._locked(), suppress(FileNotFoundError):
             if unused_seconds is not None and time.time() - directory.stat().st_mtime < unused_seconds:
                 return False
             directory.rename(directory.with_name(f"retired-{uuid.uuid4().hex}"))
         return True
 
-    def _delete_retired(self) -> None:
-        for directory in list(self._root.glob(f"{_ANY_SHARE}/retired-*")):
-            remove_read_only(directory)
+    def _delete_retired(self) -> bool:
+        """Delete the retired directories, and return whether any is gone."""
+        has_deleted = False
+        for directory in list(self._subdirectories(None, "retired-*")):
+            with suppress(
+                OSError
+            ):  # NFS cannot delete a file that a program has open. A later call tries again.
+                remove_read_only(directory)
+                has_deleted = True
+        return has_deleted
+
+    @contextmanager
+    def _locked_if_possible(self, *, is_shared: bool = False) -> Iterator[None]:
+        """Hold the lock for a change that is better made without it than not at all."""
+        with ExitStack() as stack:
+            with suppress(OSError):
+                stack.enter_context(self._locked(is_shared=is_shared))
+            yield
 
     @contextmanager
     def _locked(self, *, is_shared: bool = False) -> Iterator[None]:
-        with (self._root / "lock").open("a+b") as lock:
-            locks.lock(lock.fileno(), is_shared=is_shared)
-            yield
+        """Hold the cache's lock. Raises `TimeoutError` after `LOCK_SECONDS_MAX`."""
+        creates = not is_shared and is_owned_by_user(
+            self.root.stat(), self.root
+        )  # Root must not lock the owner out.
+        with open(open_for_update(self.root / LOCK, creates=creates, follows_links=False), "rb") as file:
+            deadline = time.monotonic() + LOCK_SECONDS_MAX
+            while not locks.try_lock(file.fileno(), is_shared=is_shared):
+                if time.monotonic() > deadline:
+                    raise TimeoutError(f"another process holds {self.root / LOCK}")
+                time.sleep(0.005)
+            try:
+                yield
+            finally:
+                locks.unlock(file.fileno())  # Another thread may have forked meanwhile.
 
 
-def _load(directory: Path) -> StoredVersion:
-    record = msgspec.msgpack.decode((directory / RECORD).read_bytes(), type=VersionRecord)
-    return StoredVersion(directory, directory.stat().st_mtime, record)
+def short_digest(*parts: object) -> str:
+    """Return 32 hexadecimal digits that depend on all parts, for the name of a directory."""
+    return hashlib.sha256(os.fsencode("/".join(map(str, parts)))).hexdigest()[:32]
+
+
+def _record_file(directory: Path) -> tuple[Path, tuple[int, int]]:
+    """Return the path and the signature of a version's record. Raises FileNotFoundError."""
+    # A daemon that completes the version writes the one name before it deletes the other, so this order misses neither.
+    for name in (RECORD, PARTIAL_RECORD, RECORD):
+        with suppress(FileNotFoundError):
+            status = (directory / name).stat()
+            return directory / name, (status.st_size, status.st_mtime_ns)
+    raise FileNotFoundError(directory / RECORD)
+
+
+def _load(directory: Path, known: StoredVersion | None) -> StoredVersion:
+    path, signature = _record_file(directory)
+    if known is not None and known.signature == signature:
+        record = known.record
+    else:
+        record = msgspec.msgpack.decode(path.read_bytes(), type=VersionRecord)
+    return StoredVersion(directory, directory.stat().st_mtime, record, signature)
 
 
 def remove_read_only(directory: Path) -> None:

@@ -31,13 +31,14 @@ from cluster.api.logins import Login, cloned_login, new_login, verify_login
 from cluster.client.errors import TrackerError
 from peer.embedded_tracker.clones import disable_if_duplicate
 from peer.home.account import Account
-from peer.home.home import KEY_FILE, LOGIN_FILE, SIGN_IN_FILE
+from peer.home.home import KEY_FILE, LOGIN_FILE
 from peer.home.identity import SignIn
 from peer.rpc.host import Host
 from peer.session.local import LocalSession
 from peer.session.send_link import LinkSession
 from state_machine.schema.names import is_key_user
 from trimaran.errors import TrimaranError
+from trimaran.home import SIGN_IN_FILE
 from trimaran.system.durable_files import write_durably
 from trimaran.tasks import cancel_and_wait
 

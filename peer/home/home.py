@@ -15,6 +15,9 @@
     HOME/manifests/         manifests and their pages, named by their hashes
     HOME/history/           the chunks of the history store
     HOME/restored/          the files that `restore` has collected, until the history store absorbs them
+    HOME/version-cache/     the default version cache
+    HOME/ca-pins.json       the pins by which a cache's versions are recognized as those of the home's cluster
+    HOME/cache-users        locked by the programs that have called `cached_path`
     HOME/control.sock       the daemon's RPC socket
     HOME/peer.log           the log
     HOME/background.log     the standard error of an on-demand daemon
@@ -40,17 +43,17 @@ from peer.manifest_folder import HASH_GLOB, PAGE_SUFFIX, ManifestFolder
 from peer.paths import staging_name
 from state_machine.schema.names import ANY_KEY, is_key_user, name_error
 from trimaran.errors import ConflictError, UsageError
-from trimaran.home import HOME_FORMAT, STATE_FILE, has_tracker
+from trimaran.home import HOME_FORMAT, SIGN_IN_FILE, STATE_FILE, has_tracker
 from trimaran.key_directories import make_key_directory
 from trimaran.stored_format import MigrationSteps
 from trimaran.structs import FrozenStruct
 from trimaran.system import locks
 from trimaran.system.durable_files import write_durably
 from trimaran.system.ownership import reject_foreign_home
+from trimaran.version_cache import CACHE_DIRECTORY
 
 KEY_FILE = "peer.key"
 LOGIN_FILE = "login.pem"
-SIGN_IN_FILE = "login.json"
 PENDING_USER_FILE = "pending-user"
 UNUSED_SECONDS = 3600.0  # The minimum age at which an unreferenced manifest is deleted.
 MIGRATION_STEPS: MigrationSteps = {}
@@ -72,6 +75,7 @@ class Home:
         self.next_identity = self.folder / "next-identity"
         self.state_file = self.folder / STATE_FILE
         self.manifests = self.folder / "manifests"
+        self.default_cache = self.folder / CACHE_DIRECTORY
         self.restored = self.folder / "restored"
         self.manifest_folder = ManifestFolder(self.manifests)
         self._lock: int | None = None  # The descriptor of the lock file, while it is locked.

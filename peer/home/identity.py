@@ -19,9 +19,10 @@ from cryptography import x509
 from msgspec import Struct
 
 from cluster.api import certificates
-from peer.home.home import SIGN_IN_FILE, Home
+from peer.home.home import Home
 from trimaran.errors import DeniedError, UsageError
 from trimaran.hints import command_line
+from trimaran.home import SIGN_IN_FILE
 from trimaran.system.durable_files import sync_folder, write_durably
 
 ContextMaker: TypeAlias = Callable[[Path, Path, Path], ssl.SSLContext]

@@ -17,6 +17,7 @@ from functools import partial
 from cluster.api import types as t
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
+from peer.cache.serving import ServedVersions
 from peer.download.downloads import Downloads
 from peer.download.driver import DownloadDriver
 from peer.download.drivers import Drivers
@@ -149,6 +150,7 @@ class Engine:
         self.offers = offers = Offers(
             agent, store, self.swarms, self.connections, self.authorizer, tasks, lambda: self.server.recheck()
         )
+        self.cached_versions = ServedVersions(agent, store, offers, settings.ca)
         self.cleaner = Cleaner(agent, store, trash, self.history, self.file_threads, self._content_in_use)
         response_budget = ResponseBudget()
         self.fetcher = Fetcher(
@@ -189,6 +191,7 @@ class Engine:
             on_lack=self.offers.recheck_pieces,
             connect=self.connections.accept,
             limits_by_network=settings.is_send_link,
+            piece_read_seconds=self.timings.piece_read_seconds,
         )
         self.server.http.intercept = self.dialer.rendezvous.take_reversal
         self.public_links = PublicLinks(agent, self.store, offers, self.file_threads, settings.public_links)
@@ -251,6 +254,8 @@ class Engine:
         self.tasks.supervise("the upkeep of linked content", self.public_links.run_upkeep)
         self.tasks.supervise("the saving of public links", self.public_links.setting.run_autosave)
         await self.agent.start()
+        if not self.settings.is_send_link:
+            self.tasks.supervise("the check of cached versions", self.cached_versions.run)
         self.sync.reconciler.start()
         if resume:
             await self.resume()
@@ -341,7 +346,10 @@ class Engine:
         """Return the manifest ids and the file hashes that the cleaner must keep."""
         manifest_ids, file_hashes = self.readings.cached_content()
         manifest_ids |= {download.version.manifest_id for download in self.downloads.active}
-        return manifest_ids | self.replicas.needed_manifests(), file_hashes
+        return (
+            manifest_ids | self.replicas.needed_manifests(),
+            file_hashes | self.cached_versions.chunked_hashes(),
+        )
 
     def _trash_deleted(self, rows: Sequence[TrashRow]) -> None:
         for group, share_id in {(row.group, row.share_id) for row in rows}:

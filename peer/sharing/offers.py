@@ -1,7 +1,7 @@
 """Derives what this peer offers to other peers: the versions that it has and that the trackers still list.
 
 An offered version is offered with the pieces that the store has anywhere in its group: in working copies, the
-trash or a replica. A *measurement* looks up those pieces in the index. `_sync_swarm` then makes the swarm and
+trash, a replica or the version cache. A *measurement* looks up those pieces in the index. `_sync_swarm` then makes the swarm and
 the announcements agree with the result.
 
 When an offered version leaves its share's history, serving stops at once. In the background, the files that only
@@ -118,6 +118,13 @@ class Offers:
     def is_offered(self, key: SwarmKey) -> bool:
         """Return whether a manifest has a row, and its group still lists it."""
         return bool(self._listed(key))
+
+    def lists_version(self, group: GroupKey, share_id: int, manifest_id: str, version_id: int) -> bool:
+        """Return whether exactly this version is offered and listed. Another one with its manifest does not count."""
+        offer = self._by_share.get(group, {}).get(share_id, {}).get(manifest_id)
+        if offer is None or offer.state is not OfferState.LISTED:
+            return False
+        return any(version.version_id == version_id for version in offer.versions)
 
     def share_names(self, key: SwarmKey) -> set[str]:
         """Return the names of the shares for which `is_offered` is true."""

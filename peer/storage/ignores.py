@@ -30,6 +30,7 @@ from peer.patterns import Patterns, compile_ignore_file
 from trimaran.errors import TrimaranError, usage_error
 from trimaran.system.durable_files import write_durably
 from trimaran.system.ownership import make_own_folder
+from trimaran.version_cache import CACHE_MARKER
 
 IGNORE_FILE: Final = ".trimaranignore"
 FILE_BYTES_MAX: Final = 64 << 10
@@ -37,7 +38,11 @@ IGNORED: Final = PathIssue("ignored", "an ignore pattern matches it")
 WITHHELD: Final = PathIssue("secrets", "it was ignored until the group changed the rules")
 _INCLUDE_LINE: Final = "#include .gitignore"
 # The files that mark a generated directory; see PEP 405 and https://bford.info/cachedir/.
-_MARKERS: Final = {"pyvenv.cfg": "it is a virtual environment", "CACHEDIR.TAG": "it is a cache directory"}
+_MARKERS: Final = {
+    "pyvenv.cfg": "it is a virtual environment",
+    "CACHEDIR.TAG": "it is a cache directory",
+    CACHE_MARKER: "it is a version cache",
+}
 _RULE_FILES: Final = frozenset(map(canonical_name, (IGNORE_FILE, ".gitignore", *_MARKERS)))
 # Held while withheld paths change, because an answer can arrive during an update.
 _lock = threading.Lock()

@@ -65,7 +65,11 @@ def install_next_release(folder: Path, kills: Path) -> Installation:
     patches = [
         Patch("trimaran/version.py", f'"{__version__}"', f'"{NEXT_VERSION}"'),
         *migration("trimaran/home.py", home, "class HomeInUseError", HOME_FORMAT.current, "login.json"),
-        Patch(home, 'SIGN_IN_FILE = "login.json"', 'SIGN_IN_FILE = "login.json-next"'),
+        Patch(
+            "trimaran/home.py",
+            'SIGN_IN_FILE: Final = "login.json"',
+            'SIGN_IN_FILE: Final = "login.json-next"',
+        ),
         *migration(tracker, tracker, "def migrate(", DATA_FORMAT.current, "raft"),
         Patch(tracker, 'path / "raft"', 'path / "raft-next"'),
         *migration(replica, replica, "def migrate(", REPLICA_FORMAT.current, ".trimaran/shares"),

@@ -220,7 +220,7 @@ class Team:
         ben.answer("sync", "resume", "crew/work")
         wait_for("the conflict copy", lambda: list(robot.work.glob("plan.conflict-*")))
         self.exchange_files()
-        self._before = self._lasting_state()
+        self._before = self._persistent_state()
 
     def exchange_files(self) -> None:
         """Transfer new files between the members in both directions, and wait until all are up to date."""
@@ -258,7 +258,7 @@ class Team:
     def check_data(self) -> None:
         """Assert that everything from `create_data` is still there, and works."""
         ana, ben, robot = self.members
-        for name, value in self._lasting_state().items():
+        for name, value in self._persistent_state().items():
             assert value == self._before[name], (
                 f"the upgrade has changed {name}: {self._before[name]} -> {value}"
             )
@@ -277,7 +277,7 @@ class Team:
             assert list(member.home.glob("crash-*")) == []
             assert "Traceback" not in "".join(log.read_text() for log in member.home.glob("*.log"))
 
-    def _lasting_state(self) -> dict[str, object]:
+    def _persistent_state(self) -> dict[str, object]:
         """Return what no upgrade may change. A file that is written again gets another inode."""
         ana = self.ana
         stored = [path for path in self.replica.rglob("objects/*") if path.stat().st_size == LARGE_FILE_BYTES]

@@ -96,7 +96,7 @@ def _starting(home: Path) -> Iterator[BinaryIO]:
     except OSError as error:
         raise usage_error(
             f"The home {home} cannot be written: {error.strerror}.",
-            "Choose a directory that you may write to with --home.",
+            "Choose a directory that you may write to, with --home or TRIMARAN_HOME.",
             code="home-unusable",
         ) from error
     with open(descriptor, "ab") as log:
@@ -122,9 +122,10 @@ def require_local_daemon(home: Path) -> int | None:
         time.sleep(LOCK_SETTLE_SECONDS)
         if lock_holder(home) == daemon:
             raise ConflictError(
-                f"The daemon of {home} runs on another host, in another container, or as another user or group. It was not stopped.",
+                f"The daemon of {home} runs on another host, in another container, or as another user or group. Nothing was done.",
                 code="home-in-use",
-                hint="Run this command where the daemon was started.",
+                hint="Run this command where the daemon was started. A home belongs to one machine, so give each its own "
+                "with TRIMARAN_HOME. They can share a cache, with TRIMARAN_CACHE_DIR.",
             )
     return None
 

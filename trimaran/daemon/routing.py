@@ -57,6 +57,10 @@ class Clusters:
         home = home_for_group(self.first.options.home_folder, unicodedata.normalize("NFC", group))
         return next((other for other in self.others() if other.options.home_folder == home), self.first)
 
+    def reopened(self) -> Clusters:
+        """Return a router for the same daemons, which is open even if this one is closed."""
+        return Clusters(type(self.first)(self.first.options), has_others=self._has_others)
+
     def close(self) -> None:
         for connection in (self.first, *self._others.values()):
             connection.close()

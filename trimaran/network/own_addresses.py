@@ -38,7 +38,7 @@ def is_in_local_subnet(host: str) -> bool:
 
 
 def private_interfaces() -> list[IPv4Interface]:
-    """Return the interfaces in private networks, except loopback. A public subnet is shared with strangers."""
+    """Return the interfaces in private networks, except loopback. A public subnet is shared with untrusted hosts."""
     return [
         interface for interface in _interfaces() if not (interface.ip.is_global or interface.ip.is_loopback)
     ]

@@ -32,6 +32,15 @@ def lock(descriptor: int, *, is_shared: bool = False, waits: bool = True) -> Non
     fcntl.flock(descriptor, (fcntl.LOCK_SH if is_shared else fcntl.LOCK_EX) | (0 if waits else fcntl.LOCK_NB))
 
 
+def try_lock(descriptor: int, *, is_shared: bool = False) -> bool:
+    """Lock a file without waiting, and return whether no other lock was in the way."""
+    try:
+        lock(descriptor, is_shared=is_shared, waits=False)
+    except BlockingIOError:
+        return False
+    return True
+
+
 def unlock(descriptor: int) -> None:
     """Release a lock. Closing the file is not enough if a child process has inherited it."""
     fcntl.flock(descriptor, fcntl.LOCK_UN)

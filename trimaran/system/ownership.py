@@ -64,12 +64,33 @@ def reject_foreign_owner(path: Path) -> None:
 
     Elsewhere a different owner is normal, as for files mounted into a container. Root is exempt.
     """
-    path = path.expanduser().absolute()
-    if os.geteuid() == 0:
-        return
-    for component in (path, *path.parents):
-        with suppress(OSError):  # A missing or unreadable path is reported when it is used.
-            reject_planted(component, component.lstat())
+    if os.geteuid() != 0:
+        reject_planted_path(path)
+
+
+def reject_planted_path(path: Path) -> None:
+    """Like `reject_foreign_owner`, without the exemption of root."""
+
+    def check(path: Path) -> None:
+        for component in (path, *path.parents):
+            with suppress(OSError):  # A missing or unreadable path is reported when it is used.
+                reject_planted(component, component.lstat())
+
+    # The owner of a directory on the way can redirect the path with a link.
+    check(resolve_trusted_links(path, on_link=check))
+
+
+def copy_readers(source: Path, folder: Path) -> None:
+    """Let the group and the other users who may read the file `source` read a private folder, as far as possible."""
+    with suppress(OSError):
+        status = source.stat()
+        if status.st_mode & stat.S_IRGRP:
+            with suppress(PermissionError):
+                os.chown(folder, -1, status.st_gid)
+        readable = status.st_mode & 0o044
+        if folder.stat().st_gid != status.st_gid and not readable & stat.S_IROTH:
+            return
+        folder.chmod(0o700 | readable | readable >> 2)
 
 
 def resolve_trusted_links(path: Path, on_link: Callable[[Path], object] = lambda link: None) -> Path:

@@ -1,42 +1,116 @@
-"""The RPC handler that downloads a version into the version cache.
-
-The cache is never served to other peers, so it may keep a version that was withdrawn. Staged files are served, so
-they reuse only the chunks of versions that the trackers still list.
-"""
+"""The RPC handlers that download a version into the version cache, and serve a cache."""
 
 from __future__ import annotations
 
 import asyncio
-import os
+import logging
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeVar
 
 from cluster.api import types as t
-from peer.download.download import Download
+from cluster.client.errors import TrackerError
+from peer.cache.download import CacheDownload
 from peer.download.errors import share_label
 from peer.rpc import offline
 from peer.rpc.host import Count, Host, handles
 from peer.rpc.shares.versions import read_history
-from peer.storage.cache_builder import CacheBuilder, unmodified_files
-from peer.storage.index import ContentLocation, FileStatus
 from peer.version_fates import has_withdrawal_since
 from trimaran import reports as r
 from trimaran.errors import ConflictError, NotFoundError, UnavailableError
 from trimaran.hints import command_line
 from trimaran.rpc.cache import Cache
-from trimaran.tasks import cancel_and_wait, finish_in_thread
-from trimaran.version_cache import BUILDING, FILES, STAGING, StoredVersion, VersionCache
+from trimaran.tasks import finish_in_thread
+from trimaran.version_cache import FILES, StoredVersion, VersionCache
 
-PROGRESS_SECONDS: Final = 0.5
-LINK_SOURCES_MAX: Final = 8  # The most recently used versions in which unchanged files are looked for.
+log = logging.getLogger("trimaran.peer.cache")
+
+T = TypeVar("T")
+
+SOURCES_MAX: Final = 8  # The most recently used versions in which unchanged content is looked for.
+
+
+@handles(Cache._serve)
+async def serve(host: Host, group: str, directory: str) -> None:
+    engine = await host.engine()
+    engine.cached_versions.watch(Path(directory))
+    # The home may never have used the group, if another one has filled the cache.
+    with suppress(TrackerError):
+        await engine.agent.ensure_token(group)
 
 
 @handles(Cache._fetch)
-async def fetch(host: Host, group: str, name: str, number: Count | None, on_progress: r.OnProgress) -> str:
-    engine, cache = await host.engine(), VersionCache(host.home.folder)
+async def fetch(
+    host: Host,
+    group: str,
+    name: str,
+    number: Count | None,
+    on_progress: r.OnProgress,
+    directory: str,
+    patterns: Sequence[str],
+) -> str:
+    engine, root = await host.engine(), Path(directory) if directory else host.home.default_cache
+
+    async def look(read: Callable[[], T]) -> T:
+        """Read the cache in one thread at a time, so that calls cannot fill the pool while its disk hangs."""
+        async with engine.lock(("cache lookup", root)):
+            return await finish_in_thread(read)
+
+    cache, ca_pin = await look(lambda: engine.cached_versions.open(root))
+    if ca_pin is None:  # The CA was rotated while the daemon was stopped.
+        await engine.agent.credentials.try_to_certify()
+        cache, ca_pin = await look(lambda: engine.cached_versions.open(root))
+    if ca_pin is None:
+        raise UnavailableError(
+            "The trackers have not renewed this device's certificate yet.",
+            code="cluster-unavailable",
+            hint="Try again.",
+        )
     try:
-        version, is_from_tracker = await engine.downloads.look_up_version(group, name, number)
+        version, is_from_tracker = await _choose_version(host, cache, group, name, number)
+        key = engine.agent.credentials.require_group(version.group)
+        download = CacheDownload(
+            engine.store,
+            engine.offers,
+            engine.downloads,
+            engine.cached_versions,
+            engine.timings,
+            cache,
+            ca_pin,
+            key,
+            version,
+            on_progress,
+        )
+
+        def find_usable() -> StoredVersion | None:
+            found = download.find()
+            return found if found is not None and cache.use(found, patterns) else None
+
+        if (stored := await look(find_usable)) is None:
+            async with engine.lock(("cache", root, group, name)), download.locked():
+                # Another call may have added it meanwhile.
+                if (stored := await look(find_usable)) is None:
+                    sources, patience_seconds = await _prepare(
+                        host, cache, key.id, version, is_pinned=number is not None
+                    )
+                    stored = await download.run(patterns, sources, patience_seconds)
+                    await _evict(host, cache)
+    finally:
+        engine.cached_versions.watch(root)
+    if is_from_tracker:  # The share may have been deleted and restored.
+        await asyncio.to_thread(cache.set_withdrawn, stored.directory, is_withdrawn=False)
+    elif number is None:  # The caller falls back to the cache, and warns that a newer version may exist.
+        raise UnavailableError("No tracker with a quorum is reachable.", code="cluster-unavailable")
+    return str(stored.directory / FILES)
+
+
+async def _choose_version(
+    host: Host, cache: VersionCache, group: str, name: str, number: int | None
+) -> tuple[t.FileView, bool]:
+    """Return the version to load, and whether a tracker has responded. Raises `TrimaranError`."""
+    try:
+        version, is_from_tracker = await (await host.engine()).downloads.look_up_version(group, name, number)
     except NotFoundError:
         if number is None:  # The share was deleted, and must not reappear during an outage.
             for cached in await asyncio.to_thread(cache.versions, cache.share_directory(group, name)):
@@ -45,105 +119,51 @@ async def fetch(host: Host, group: str, name: str, number: Count | None, on_prog
     if number is None and version.is_busy:  # Half-written versions are skipped, as mirrors skip them.
         history = await read_history(host, group, name)
         version = next((listed for listed in reversed(history) if not listed.is_busy), version)
-    directory = cache.version_directory(group, name, version.version, version.manifest_id)
-    if not await asyncio.to_thread(cache.use, directory):
-        async with engine.lock(("cache", group, name)):
-            if not await asyncio.to_thread(cache.use, directory):  # Another call may have added it meanwhile.
-                await _download(host, cache, version, directory, on_progress, is_pinned=number is not None)
-    if is_from_tracker:  # The share may have been deleted and restored.
-        await asyncio.to_thread(cache.set_withdrawn, directory, is_withdrawn=False)
-    elif number is None:  # The caller falls back to the cache, and warns that a newer version may exist.
-        raise UnavailableError("No tracker with a quorum is reachable.", code="cluster-unavailable")
-    return str(directory / FILES)
+    return version, is_from_tracker
 
 
-async def _download(
-    host: Host,
-    cache: VersionCache,
-    version: t.FileView,
-    directory: Path,
-    on_progress: r.OnProgress,
-    *,
-    is_pinned: bool,
-) -> None:
-    engine = await host.engine()
-    key, staging = engine.agent.credentials.require_group(version.group), directory.with_name(STAGING)
-    cached = await asyncio.to_thread(cache.versions, directory.parent)
-    if any(other.record.group_id != key.id for other in cached):
+async def _prepare(
+    host: Host, cache: VersionCache, group_id: int, version: t.FileView, *, is_pinned: bool
+) -> tuple[list[StoredVersion], float]:
+    """Return the cached versions whose content a download may reuse, and how long it waits for a sender."""
+    timings = host.settings.timings
+    cached = await asyncio.to_thread(cache.versions, cache.share_directory(version.group, version.name))
+    if any(other.record.group_id != group_id for other in cached):
         raise ConflictError(
             f"The cache has {share_label(version)} of an earlier group with the same name. Nothing was downloaded.",
             code="group-replaced",
             hint=f"If you trust the new group: {command_line('cache clear', in_use=True)}",
         )
     is_offline = await offline.is_outage_confirmed(host)
-    listed = await _still_listed(host, version, cached) if cached and not is_offline else []
-    patience_seconds = engine.timings.give_up_seconds
-    if cached and not is_pinned and (is_offline or not version.seeders):
-        # The caller can use an earlier version meanwhile.
-        patience_seconds = engine.timings.unavailable_seconds
-    manifest = await engine.downloads.fetch_manifest(version, patience_seconds)
-    builder = CacheBuilder(version, key.id, manifest, directory)
-    missing = await finish_in_thread(builder.begin, cached[-LINK_SOURCES_MAX:])
-    # Versions that have expired since the last download make room for this one.
-    await _evict(host, cache)
-    try:
-        async with engine.downloads.open(key, version, staging, account="sync") as download:
-            download.give_up_seconds = download.missing_pieces_seconds = patience_seconds
-            reporting = asyncio.create_task(_report_progress(download, on_progress))
-            try:
-                await download.fetch_manifest()
-                download.reusable = await asyncio.to_thread(_locate_files, listed[-LINK_SOURCES_MAX:])
-                await download.fetch_files(missing, _leave_staged)
-            finally:
-                await cancel_and_wait(reporting)
-            assert download.staging is not None
-            await finish_in_thread(download.staging.sync)
-            await finish_in_thread(builder.finish, staging)
-    finally:
-        engine.store.stagings.pop(str(staging), None)
-        await engine.offers.refresh(key, version.share_id, is_thorough=True)
-    await _evict(host, cache)
+    sources = await _compare_with_history(host, cache, version, cached) if cached and not is_offline else []
+    # The caller can use an earlier version meanwhile.
+    is_impatient = bool(cached) and not is_pinned and (is_offline or not version.seeders)
+    return sources[-SOURCES_MAX:], timings.unavailable_seconds if is_impatient else timings.give_up_seconds
 
 
-async def _leave_staged(_file_hashes: set[bytes]) -> None:
-    """Keep complete files in the staging folder, where an interrupted download finds them again."""
-
-
-async def _report_progress(download: Download, on_progress: r.OnProgress) -> None:
-    """Report progress until cancelled, and keep the download's directories from looking abandoned."""
-    while True:
-        on_progress(download.progress())
-        for name in (BUILDING, STAGING):
-            with suppress(OSError):
-                await asyncio.to_thread(os.utime, download.staging_path.with_name(name))
-        await asyncio.sleep(PROGRESS_SECONDS)
-
-
-async def _still_listed(host: Host, version: t.FileView, cached: list[StoredVersion]) -> list[StoredVersion]:
-    """Return the cached versions of a share that the trackers list, and mark exactly those that may be withdrawn."""
+async def _compare_with_history(
+    host: Host, cache: VersionCache, version: t.FileView, cached: list[StoredVersion]
+) -> list[StoredVersion]:
+    """Mark exactly the cached versions that may be withdrawn, and return those whose content `version` may reuse."""
     history = await read_history(host, version.group, version.name)
-    known, listed = {(found.version, found.manifest_id) for found in history}, []
-    cache = VersionCache(host.home.folder)
+    listed, reusable = {(found.version, found.manifest_id) for found in history}, []
     for other in cached:
-        if (other.record.version, other.record.manifest_id) in known:
-            listed.append(other)
+        record = other.record
+        if (record.version, record.manifest_id) in listed:
+            reusable.append(other)
             await asyncio.to_thread(cache.set_withdrawn, other.directory, is_withdrawn=False)
-        elif other.record.share_id != version.share_id or has_withdrawal_since(
-            history[-1], other.record.version_id
-        ):
+        elif record.share_id != version.share_id or has_withdrawal_since(history[-1], record.version_id):
             await asyncio.to_thread(cache.set_withdrawn, other.directory, is_withdrawn=True)
-    return listed
-
-
-def _locate_files(versions: list[StoredVersion]) -> dict[bytes, list[ContentLocation]]:
-    return {
-        file.file_hash: [ContentLocation(None, str(path), FileStatus.CHANGED, file.size_bytes)]
-        for version in versions
-        for file, path in unmodified_files(version)
-    }
+        elif record.shared_by == version.shared_by:
+            # It was only pruned. As in a one-way folder, only its own author may bring its files back.
+            reusable.append(other)
+    return reusable
 
 
 async def _evict(host: Host, cache: VersionCache) -> None:
     entries = await asyncio.to_thread(host.options.entries)
     if budget_bytes := entries["cache_size"].parse():
-        await finish_in_thread(cache.evict, budget_bytes)
+        try:
+            await finish_in_thread(cache.evict, budget_bytes)
+        except OSError as error:  # The download has succeeded, and the next one tries again.
+            log.warning("evicting from the cache %s failed: %s", cache.root, error)

@@ -34,7 +34,7 @@ def query(source: Host, address: str) -> list[str]:
 
 
 def test_only_a_neighbour_gets_an_answer_and_learns_only_its_own_network(internet: Internet) -> None:
-    router, stranger = internet.router(), internet.host()
+    router, internet_host = internet.router(), internet.host()
     laptop, neighbour = internet.host(router), internet.host(router)
     # The laptop has a second private network, and is in a public subnet together with its neighbour.
     run_on(laptop, "ip addr add 172.20.5.9/24 dev eth0; ip addr add 11.88.0.1/24 dev eth0")
@@ -43,6 +43,6 @@ def test_only_a_neighbour_gets_an_answer_and_learns_only_its_own_network(interne
     person_on(internet, "ana", laptop).answer("start", "--name", "ana")
 
     wait_until(lambda: query(neighbour, laptop.address), 120, "the tracker's answer")
-    assert query(stranger, router.address) == []
+    assert query(internet_host, router.address) == []
     assert query(neighbour, "11.88.0.1") == []
     assert set(query(neighbour, laptop.address)) <= {laptop.address}

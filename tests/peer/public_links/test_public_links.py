@@ -548,7 +548,7 @@ def is_newer(version: int, history: list[FileView]) -> bool:
 @pytest.mark.parametrize(
     ("shared", "editor"), [("site/quote", "ana"), ("site/quote", "ben"), ("site", "ben")]
 )
-async def test_a_link_keeps_its_content_whoever_prunes_it_until_any_later_withdrawal(
+async def test_a_link_keeps_its_content_after_pruning_until_any_later_withdrawal(
     devices: Devices, ana: Device, http: aiohttp.ClientSession, tmp_path: Path, shared: str, editor: str
 ) -> None:
     ben, content = await devices.add("ben"), os.urandom(700_001)

@@ -265,7 +265,10 @@ def test_a_linked_version_cache_is_protected_from_the_other_homes(tmp_path: Path
         (owner / "version-cache").symlink_to(write(disk, notes="mine"))
         reject_homes(home / receiver, disk / "photos")
         with pytest.raises(DeniedError):
-            reject_homes(home / receiver, VersionCache(owner).share_directory("boats", "model").resolve())
+            reject_homes(
+                home / receiver,
+                VersionCache(owner / "version-cache").share_directory("boats", "model").resolve(),
+            )
 
 
 async def test_restoring_the_ignore_file_of_another_member_publishes_nothing(

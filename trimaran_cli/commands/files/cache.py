@@ -13,7 +13,7 @@ app = App(name="cache", help="List and remove the versions that Python programs 
 def list_versions(*, common: CommonOptions = DEFAULTS) -> None:
     """List the versions that `trimaran.cached_path` has downloaded.
 
-    Versions share their unchanged files, so the cache takes less than the sum of their sizes.
+    The cache is the directory of the setting `cache_dir`, or else `version-cache` in the home.
 
     For example:
 
@@ -23,7 +23,7 @@ def list_versions(*, common: CommonOptions = DEFAULTS) -> None:
     rows = [
         (
             f"{version.group}/{version.name}@{version.version}",
-            format_size(version.size_bytes),
+            format_size(version.size_bytes) + (" (a part)" if version.is_partial else ""),
             format_time(version.used_at),
         )
         for version in versions

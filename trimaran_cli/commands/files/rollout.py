@@ -33,7 +33,7 @@ def rollout(
     `--wait` exits with 0 when all devices are done, with 5 when one has failed and no other is downloading, and with 3 if no
     device syncs the group. It does not wait for devices that exclude the share or have been offline for an hour.
 
-    Every syncing device counts, including members' laptops. In a release job, select your servers with `--key`. A server
+    Programs that call `cached_path` are not listed. Every syncing device counts, including members' laptops. In a release job, select your servers with `--key`. A server
     that is still starting is not listed yet, so pass their number to `--expect`.
 
     For example:

@@ -1,0 +1,161 @@
+"""The library's side of `cached_path`: looks a version up in the cache, asks the daemon for it, and has it served."""
+
+from __future__ import annotations
+
+import os
+import threading
+import time
+import warnings
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from trimaran import reports as r
+from trimaran.errors import (
+    NoSpaceError,
+    NotFoundError,
+    TrimaranError,
+    UnavailableError,
+    UnfinishedError,
+    usage_error,
+)
+from trimaran.hints import command_line
+from trimaran.home import SIGN_IN_FILE, home_ca_pins, home_for_group, keep_daemon_for_cache
+from trimaran.rpc.cache import Cache, cache_directory, cache_errors
+from trimaran.settings import CLUSTER_KEYS, HomeOptions, is_cluster_of_home
+from trimaran.values import exact_pattern, parse_path_in_group, split_version, strip_scheme
+from trimaran.version_cache import FILES, UNKNOWN_PIN, VersionCache
+
+SERVE_DELAY_SECONDS: Final = 1.0  # A script that ends sooner after a hit starts no daemon.
+SERVE_INTERVAL_SECONDS: Final = 60.0  # Repeated hits on one version contact the daemon at most this often.
+# Errors that say nothing against the cached versions, in addition to those of an outage or a full disk.
+_LOCAL_ERROR_CODES: Final = ("home-unusable", "home-in-use", "cache-read-only")
+_NO_LOGIN: Final = "Without a login or TRIMARAN_KEY, nothing can be downloaded."
+
+_contacted_at: dict[tuple[Path, Path], float] = {}  # Monotonic times, by home and version directory.
+
+
+class Caller(NamedTuple):
+    """The program that calls `cached_path`."""
+
+    options: HomeOptions
+    key: str  # An access key with which the home may not have logged in yet, or "".
+    # Both may need a tracker, so they are never waited for if the disk can answer. The second outlasts a closed client.
+    connect: Callable[[], Cache]
+    connect_in_background: Callable[[], Cache]
+
+
+def find_or_fetch(
+    caller: Caller, shared: str, include: Sequence[str], on_progress: r.OnProgress | None
+) -> Path:
+    """Implement `cached_path`."""
+    group, typed_name, path = parse_path_in_group(strip_scheme(shared))
+    name, number = split_version(typed_name)
+    patterns = _patterns(path, include)
+    home = home_for_group(caller.options.home_folder, group)
+    root = cache_directory(caller.options, home)
+    has_login = bool(caller.key) or os.path.exists(home / SIGN_IN_FILE)
+
+    def find() -> tuple[Path, int] | None:
+        with cache_errors():
+            found = VersionCache(root, _cluster_pins(caller, home, root)).find(group, name, number, patterns)
+        if found is None:
+            return None
+        if has_login:
+            _serve_in_background(caller, home, group, found.directory)
+        return _path_within(found.directory / FILES, path, f"{group}/{typed_name}"), found.record.version
+
+    if number is not None and (cached := find()):
+        return cached[0]
+    if not has_login and (cached := find()):
+        reason = _NO_LOGIN
+    else:
+        try:
+            files = Path(caller.connect()._fetch(group, name, number, on_progress, str(root), patterns))
+        except TrimaranError as error:
+            if not has_login:
+                error.message = (
+                    f"{group}/{typed_name} is not in the cache {root}. {_NO_LOGIN} {error.message}"
+                )
+                error.args = (error.message,)
+            is_outage = isinstance(error, UnavailableError | UnfinishedError | NoSpaceError)
+            if not (is_outage or error.code in _LOCAL_ERROR_CODES) or (cached := find()) is None:
+                raise
+            reason = _reason_for_fallback(error)
+        else:
+            keep_daemon_for_cache(home)
+            return _path_within(files, path, f"{group}/{typed_name}")
+    if number is None:
+        message = f"Using the cached {group}/{name}@{cached[1]}, which may be outdated. {reason}"
+        warnings.warn(message, stacklevel=3)
+    return cached[0]
+
+
+def _patterns(path: str, include: Sequence[str]) -> tuple[str, ...]:
+    """Return the patterns that select the requested part of a share. Raises `UsageError`."""
+    if not path:
+        return (include,) if isinstance(include, str) else tuple(include)
+    if include:
+        raise usage_error("`include` is for a whole folder.", f"Begin its patterns with /{path}/ instead.")
+    if not {"", ".", ".."}.isdisjoint(path.split("/")):
+        raise usage_error(
+            f"{path!r} is not a path within a share.", "Leave out `.`, `..` and repeated slashes."
+        )
+    return (exact_pattern(path),)
+
+
+def _path_within(files: Path, path: str, share: str) -> Path:
+    """Return the location of a path of a cached version. Raises `NotFoundError`."""
+    if not (files / path).exists():
+        raise NotFoundError(
+            f"{share} has no file or folder {path!r}.",
+            code="no-such-path",
+            hint=f"To list its files: {command_line('ls', share)}",
+        )
+    return files / path
+
+
+def _cluster_pins(caller: Caller, home: Path, root: Path) -> set[str] | None:
+    """Return the CA pins of the caller's cluster, or None if the caller has neither a login nor a key."""
+    options, own = caller.options, home_ca_pins(home, root)
+    is_new_home = own <= {UNKNOWN_PIN}  # No daemon of this release has run in it.
+    if caller.key:
+        key_pin = caller.key.rpartition("/")[2] or "none"
+        return {key_pin, *own} if key_pin in own or is_new_home else {key_pin}
+    if is_new_home and not os.path.exists(home / SIGN_IN_FILE):
+        return None
+    is_overridden = not CLUSTER_KEYS.isdisjoint(options.overrides) and not is_cluster_of_home(options)
+    return set() if is_overridden else own
+
+
+def _reason_for_fallback(error: TrimaranError) -> str:
+    if isinstance(error, UnavailableError):
+        return error.message
+    if isinstance(error, UnfinishedError) and error.code in ("no-peers", "unreachable", "missing-pieces"):
+        # The message lists every peer that was tried, which is too much for a warning.
+        return "No device sends the current one."
+    return f"{error.message} {error.hint}".strip()
+
+
+def _serve_in_background(caller: Caller, home: Path, group: str, version_directory: Path) -> None:
+    """Have the daemon serve the cache while this process lives, and start it if necessary. Never waits or raises."""
+    last_at = _contacted_at.get((home, version_directory))
+    if last_at is not None and time.monotonic() - last_at < SERVE_INTERVAL_SECONDS:
+        return
+    _contacted_at[home, version_directory] = time.monotonic()
+
+    def serve() -> None:
+        try:
+            cache = caller.connect_in_background()
+            keep_daemon_for_cache(home)
+            cache._serve(group, str(version_directory.parents[1]))
+        except (TrimaranError, OSError) as error:
+            # The program has its files, so only a mistake in the settings is worth a word.
+            if isinstance(error, TrimaranError) and error.code == "cannot-listen":
+                warnings.warn(f"The cache is not served to other devices. {error.message}", stacklevel=1)
+
+    timer = threading.Timer(SERVE_DELAY_SECONDS, serve)
+    timer.name, timer.daemon = "trimaran-cache", True
+    with suppress(RuntimeError):  # The interpreter is exiting, or can start no more threads.
+        timer.start()
