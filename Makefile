@@ -106,6 +106,7 @@ bench: $(VENV)/.test-tools ## Run the benchmarks (about two hours; see docs/benc
 	$(BIN)/python -m benchmarks.swarm $(if $(FULL),--full)
 	$(BIN)/python -m benchmarks.versions
 	$(BIN)/python -m benchmarks.reading
+	$(BIN)/python -m benchmarks.models
 	$(BIN)/python -m benchmarks.consensus $(if $(FULL),,--rounds 2 --trials 5)
 	$(BIN)/python -m benchmarks.commands
 	$(BIN)/python -m benchmarks.fleet $(if $(FULL),,--peers 100,1000)

@@ -87,6 +87,11 @@ def test_a_column_and_a_whole_file_are_read(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
+def test_a_fleet_loads_a_model(tmp_path: Path) -> None:
+    assert output_of(tmp_path, "benchmarks.models --scale 0.01 --rounds 1 --keep=").count("'verdict'") == 4
+
+
+@pytest.mark.long
 def test_two_way_sync_is_measured_beside_syncthing(tmp_path: Path) -> None:
     output = output_of(tmp_path, "benchmarks.two_way --scale 0.01 --rounds 1 --keep=")
     assert output.count("'verdict'") == 7
