@@ -78,6 +78,7 @@ nav:
       - guides/leave.md
   - Deploy and operate:
       - guides/upgrade.md
+      - guides/models.md
       - guides/fleets.md
       - guides/ci.md
       - guides/cluster.md

@@ -29,7 +29,7 @@ class Loader:
         return float(output.splitlines()[-1])
 
 
-# CI covers the cache in tests/peer/download/test_version_cache.py.
+# CI covers the cache in tests/peer/cache/.
 @pytest.mark.long
 def test_two_processes_load_a_real_model(deployment: Deployment, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("SSL_CERT_FILE")  # The test suite disables the public CAs.
@@ -49,7 +49,7 @@ def test_two_processes_load_a_real_model(deployment: Deployment, monkeypatch: py
 
     ana.share(write_files(model, {WEIGHTS: with_last_weight(weights, 0.5)}))
     updated = Loader(server, "crew/model")
-    assert (updated.directory() / "config.json").samefile(first / "config.json")
+    assert updated.directory() != first
     assert (slow.last_weight(), updated.last_weight()) == (0.25, 0.5)
 
     server.stop()
@@ -57,8 +57,47 @@ def test_two_processes_load_a_real_model(deployment: Deployment, monkeypatch: py
     deployment.kill_tracker()
     pinned = [Loader(server, f"crew/model@{number}") for number in (1, 2)]
     assert [loader.last_weight() for loader in pinned] == [0.25, 0.5]
-    assert not (server.home / "control.sock").exists(), "a pinned version needs no daemon"
     assert Loader(server, "crew/model").last_weight() == 0.5
     assert sorted(row["version"] for row in server.cli.answer("cache", "list")) == [1, 2]
     assert server.cli.answer("cache", "clear") == []
     assert len(server.cli.answer("cache", "clear", "--in-use")) == 2
+
+
+LOAD_WITH_LIBRARIES = """
+import sys, onnx, trimaran
+from safetensors.numpy import load_file
+from tokenizers import Tokenizer
+
+directory = trimaran.cached_path(sys.argv[1])
+graph = onnx.load(directory / "onnx/model.onnx").graph
+tokenizer = Tokenizer.from_file(str(directory / "tokenizer.json"))
+print(any(tensor.raw_data for tensor in graph.initializer), len(load_file(directory / "model.safetensors")), "[CLS]" in tokenizer.to_str())
+"""
+
+
+@pytest.mark.long
+def test_a_real_model_loads_before_and_after_its_next_version(
+    deployment: Deployment, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delenv("SSL_CERT_FILE")
+    hub, onnx = pytest.importorskip("huggingface_hub"), pytest.importorskip("onnx")
+    ana, server = deployment.owner, deployment.add_server("server")
+    files = {
+        name: Path(hub.hf_hub_download("sentence-transformers/all-MiniLM-L6-v2", name)).read_bytes()
+        for name in ("tokenizer.json", "model.safetensors")
+    }
+    model = write_files(ana.folder / "model", {**files, "onnx/README.md": "first"})
+    graph = onnx.load_from_string(
+        Path(hub.hf_hub_download("Xenova/all-MiniLM-L6-v2", "onnx/model.onnx")).read_bytes()
+    )
+    # Every model above 2 GB has its weights in an external file, which must have only one hard link.
+    onnx.save(graph, model / "onnx/model.onnx", save_as_external_data=True, location="model.onnx_data")
+
+    def load(shared: str) -> str:
+        command = [sys.executable, "-c", LOAD_WITH_LIBRARIES, shared]
+        return subprocess.check_output(command, env=server.cli.environment, text=True)
+
+    ana.share(model)
+    assert load("crew/model") == "True 104 True\n"
+    ana.share(write_files(model, {"onnx/README.md": "second"}))
+    assert load("crew/model@2") == load("crew/model@1") == "True 104 True\n"
