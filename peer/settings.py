@@ -79,9 +79,7 @@ class PeerSettings(FrozenStruct):
     ca: Path | None = None  # The certificate of the cluster's CA.
     is_send_link: bool = False  # The home is the temporary one of a send link, whose peers have no accounts.
     listen: str = ANY_ADDRESS
-    # The URLs at which other peers reach this peer. If empty, the local addresses that route to the trackers are
-    # used.
-    advertise: tuple[str, ...] = ()
+    advertise: tuple[str, ...] = ()  # The URLs that this peer announces before those of its interfaces.
     up_bytes_per_second: int = 0  # For both rates, 0 means unlimited.
     down_bytes_per_second: int = 0
     history_bytes: int | None = None  # The history store's budget. None is the default, and 0 is unlimited.

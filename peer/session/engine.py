@@ -270,11 +270,12 @@ class Engine:
 
     async def _find_addresses(self, host: str, port: int) -> None:
         announcer = self.agent.announcer
-        if self.settings.advertise:
+        if self.settings.is_send_link and self.settings.advertise:
+            # The link goes to people outside the team, so it has only the addresses that its sender has chosen.
             announcer.own_addresses = list(self.settings.advertise)
         else:
             await announcer.use_local_addresses(
-                LocalAddresses("https", host, port, lambda: self.client.trackers)
+                LocalAddresses("https", host, port, lambda: self.client.trackers, self.settings.advertise)
             )
         if self.settings.map_port:
             self.port_mapping = PortMapping(

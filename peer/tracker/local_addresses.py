@@ -1,23 +1,28 @@
-"""Discovery of the local IP addresses that this peer announces, if its settings specify none.
+"""Discovery of the addresses that this peer announces.
 
 `Announcer` asks before every announcement, because the network can change: a laptop moves from Wi-Fi to
 cable, or a VPN starts.
 
-The addresses are the source addresses of the routes to the trackers. They are found by connecting a UDP
-socket to each tracker address, which makes the kernel select a source address but sends no packet.
+The advertised addresses come first. The source addresses of the routes to the trackers follow, and then the IPv4
+addresses of the other interfaces, at which a neighbour still reaches a device whose default route is a VPN.
 """
 
 from __future__ import annotations
 
 import ipaddress
 import socket
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from typing import Final, TypeAlias
 from urllib.parse import urlsplit
 
 from state_machine import limits
-from trimaran.network.addresses import is_loopback, join_host_port
-from trimaran.network.own_addresses import DEFAULT_ROUTE_PROBES, LOOPBACK, source_address_for
+from trimaran.network.addresses import is_loopback, is_loopback_url, join_host_port
+from trimaran.network.own_addresses import (
+    DEFAULT_ROUTE_PROBES,
+    LOOPBACK,
+    interface_addresses,
+    source_address_for,
+)
 from trimaran.network.proxy import ProxyFailedError, proxy_for
 
 IpAddress: TypeAlias = ipaddress.IPv4Address | ipaddress.IPv6Address
@@ -31,7 +36,15 @@ _DEFAULT_ROUTE_PROBES: Final = tuple(map(ipaddress.ip_address, DEFAULT_ROUTE_PRO
 class LocalAddresses:
     """The URLs of a peer that listens on `host` and `port`. `trackers` returns the known tracker URLs."""
 
-    def __init__(self, scheme: str, host: str, port: int, trackers: Callable[[], Iterable[str]]) -> None:
+    def __init__(
+        self,
+        scheme: str,
+        host: str,
+        port: int,
+        trackers: Callable[[], Iterable[str]],
+        advertised: Sequence[str] = (),
+    ) -> None:
+        self._advertised = advertised
         self._scheme = scheme
         self._host = host
         self._port = port
@@ -44,6 +57,11 @@ class LocalAddresses:
 
     def urls(self) -> list[str]:
         """Return this peer's URLs, or an empty list if the device has no network. May block on DNS."""
+        # A peer that listens on loopback and advertises another address is behind a tunnel or a proxy.
+        local = [url for url in self._local_urls() if not (self._advertised and is_loopback_url(url))]
+        return list(dict.fromkeys([*self._advertised, *local]))[: limits.ADDRESSES_PER_PEER_MAX]
+
+    def _local_urls(self) -> list[str]:
         versions = _VERSIONS.get(self._host)
         if versions is None:
             return [peer_url(self._scheme, self._host, self._port)]
@@ -62,8 +80,7 @@ class LocalAddresses:
                 defaults
             )
         return [
-            peer_url(self._scheme, str(address), self._port)
-            for address in usable[: limits.ADDRESSES_PER_PEER_MAX]
+            peer_url(self._scheme, str(address), self._port) for address in (*usable, *interface_addresses())
         ]
 
     def _resolve(self, host: str) -> list[IpAddress]:

@@ -13,8 +13,23 @@ LOOPBACK: Final = "127.0.0.1"
 HOSTS_MAX: Final = 4
 # An IPv4 and an IPv6 documentation address (RFC 5737, RFC 3849), which only the default route matches.
 DEFAULT_ROUTE_PROBES: Final = ("192.0.2.1", "2001:db8::1")
-# Name prefixes of bridges to local containers and virtual machines.
-_VIRTUAL_INTERFACES: Final = ("docker", "br-", "virbr", "veth", "lxcbr", "lxdbr", "podman", "cni", "vmnet")
+# Name prefixes of the interfaces that lead only to this device, its containers and its virtual machines.
+_VIRTUAL_INTERFACES: Final = (
+    "lo",
+    "docker",
+    "br-",
+    "virbr",
+    "veth",
+    "lxcbr",
+    "lxdbr",
+    "podman",
+    "cni",
+    "flannel",
+    "cilium",
+    "kube-",
+    "vmnet",
+    "vboxnet",
+)
 
 
 def local_ip_addresses(towards: Iterable[str] = ()) -> list[str]:
@@ -23,18 +38,24 @@ def local_ip_addresses(towards: Iterable[str] = ()) -> list[str]:
     The source addresses for the hosts in `towards` come first, then the source address of the default route,
     then the addresses of other interfaces. The list is empty if the device has no network.
     """
-    routed = [source_address_for(host) for host in (*towards, DEFAULT_ROUTE_PROBES[0])]
-    assigned = [str(interface.ip) for interface in _interfaces()]
-    hosts = map(IPv4Address, dict.fromkeys([*routed, *assigned]))
-    return [str(host) for host in hosts if not host.is_loopback and not host.is_link_local][:HOSTS_MAX]
+    routed = (IPv4Address(source_address_for(host)) for host in (*towards, DEFAULT_ROUTE_PROBES[0]))
+    hosts = dict.fromkeys([*filter(_is_routable, routed), *interface_addresses()])
+    return [str(host) for host in hosts][:HOSTS_MAX]
+
+
+def interface_addresses() -> list[IPv4Address]:
+    """Return the addresses of all interfaces, except for loopback, link-local addresses and container bridges."""
+    return [interface.ip for interface in _interfaces() if _is_routable(interface.ip)]
+
+
+def _is_routable(address: IPv4Address) -> bool:
+    return not (address.is_loopback or address.is_link_local)
 
 
 def is_in_local_subnet(host: str) -> bool:
     """Return whether an IPv4 address is on the link of one of this device's interfaces, except for loopback."""
     address = IPv4Address(host)
-    return not (address.is_loopback or address.is_link_local) and any(
-        address in interface.network for interface in _interfaces()
-    )
+    return _is_routable(address) and any(address in interface.network for interface in _interfaces())
 
 
 def private_interfaces() -> list[IPv4Interface]:

@@ -1,6 +1,6 @@
 """The addresses that a peer announces while its network changes.
 
-The tests run in a network namespace that has only `lo`, so no packet leaves the device.
+The tests run in a network namespace of their own, so no packet leaves the device.
 """
 
 from __future__ import annotations
@@ -89,6 +89,27 @@ def test_addresses_track_network_changes() -> None:
         ["https://10.9.0.50:7300"],
         ["https://10.9.0.60:7300"],
     ]
+
+
+def test_other_interfaces_follow_the_route_to_the_tracker_except_container_bridges() -> None:
+    interfaces = [
+        command
+        for name, address in (("docker0", "172.17.0.1"), ("wlan0", "192.168.1.5"))
+        for command in (f"link add {name} up type bridge", f"addr add {address}/24 dev {name}")
+    ]
+    assert urls("0.0.0.0", ["https://tracker.example:7000"], NETWORK + interfaces)[-1] == [
+        "https://10.9.0.50:7300",
+        "https://192.168.1.5:7300",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("host", "advertised_count", "local"),
+    [("10.9.0.50", 1, ["https://10.9.0.50:7300"]), ("10.9.0.50", 8, []), ("127.0.0.1", 1, [])],
+)
+def test_advertised_addresses_come_first(host: str, advertised_count: int, local: list[str]) -> None:
+    advertised = [f"https://host{number}.example:7300" for number in range(advertised_count)]
+    assert LocalAddresses("https", host, 7300, list, advertised).urls() == advertised + local
 
 
 @pytest.mark.parametrize("tracker", ["this-machine", "six.example"])
