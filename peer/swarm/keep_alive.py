@@ -23,8 +23,9 @@ from trimaran.reports import NetworkPath
 
 # This limit applies to all peers together, because a member can register ever new peers.
 IDLE_CONNECTIONS_MAX: Final = 256
-# This is shorter than the server's timeout, so that no request is sent while the server closes the connection.
-IDLE_SECONDS_MAX: Final = 60.0
+# Some routers silently forget a connection after 30 seconds without traffic, and a request on it would time out.
+# This is also shorter than the server's timeout, so that no request is sent while the server closes the connection.
+IDLE_SECONDS_MAX: Final = 20.0
 # The limit for everything in a response except its body. Rate limits do not count these bytes.
 HEAD_BYTES_MAX: Final = 4 << 10
 
