@@ -27,7 +27,7 @@ from msgspec import Struct
 
 from peer.caches import evict_oldest
 from peer.swarm.connection_errors import describe_connection_failure
-from peer.swarm.rendezvous import RendezvousCaller, Technique
+from peer.swarm.rendezvous import OtherFamilyError, RendezvousCaller, Technique
 from trimaran.network.addresses import host_and_port, is_private
 from trimaran.network.backoff import backoff_seconds
 from trimaran.network.dialing import HEAD_START_SECONDS, open_peer_socket, open_socket, race
@@ -91,6 +91,7 @@ class _Peer:
     route: Route | None = None  # The one that last worked.
     failed_searches: int = 0
     search_at: float = 0.0  # The loop time before which no search starts.
+    uses_ipv6: bool | None = None  # How the peer reaches the trackers, if a rendezvous has shown that.
 
 
 class Dialer:
@@ -246,17 +247,27 @@ class Dialer:
     async def _open(self, call: Call, route: Route) -> socket.socket:
         if route.path is NetworkPath.DIRECT:
             return await open_peer_socket(*host_and_port(route.url))
+        peer = self._peer(call.endpoint.peer_id)
         if route.technique is None:
             # In a rendezvous, the target dials the address that the tracker sees, so it must have that family.
-            resolve = preferring(
-                self._resolve_tracker, ipv6=any(map(_is_public_ipv6, call.endpoint.addresses))
+            ipv6 = (
+                any(map(_is_public_ipv6, call.endpoint.addresses))
+                if peer.uses_ipv6 is None
+                else peer.uses_ipv6
             )
-            return await open_socket(*host_and_port(route.url), resolve)
+            return await open_socket(*host_and_port(route.url), preferring(self._resolve_tracker, ipv6=ipv6))
+        try:
+            return await self._meet(call, route.technique)
+        except OtherFamilyError as error:
+            peer.uses_ipv6 = error.target_uses_ipv6
+            return await self._meet(call, route.technique)
+
+    async def _meet(self, call: Call, technique: Technique) -> socket.socket:
         relays = [partial(self._open, call, relayed) for relayed in self._relayed_routes()]
         if not relays:
             raise ConnectionError("no tracker has a relay")
         relay = await race(relays, HEAD_START_SECONDS, socket.socket.close)
-        return await self.rendezvous.meet(relay, call.endpoint.peer_id, call.token, route.technique)
+        return await self.rendezvous.meet(relay, call.endpoint.peer_id, call.token, technique)
 
     async def _verify(self, call: Call, opened: socket.socket) -> ResponseHandler:
         """Check that a socket leads to the peer. This is a `Handshake` whose connection is already closed."""

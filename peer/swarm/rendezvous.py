@@ -70,6 +70,14 @@ class Technique(StrEnum):
         return NetworkPath.REVERSED if self is Technique.REVERSAL else NetworkPath.PUNCHED
 
 
+class OtherFamilyError(ConnectionError):
+    """The target has reached the tracker over the other IP version, so the two cannot punch a hole on this circuit."""
+
+    def __init__(self, *, target_uses_ipv6: bool) -> None:
+        super().__init__("one of the two devices reaches the tracker over IPv4, and the other over IPv6")
+        self.target_uses_ipv6 = target_uses_ipv6
+
+
 class RendezvousBody(Struct, frozen=True):
     """The caller's request. `ports` and `secret` are for a reversal. The response is the target's `SocketAddress`."""
 
@@ -100,7 +108,7 @@ class RendezvousCaller:
     ) -> socket.socket:
         """Turn a new connection to a tracker into a direct one to a peer, before its TLS handshake.
 
-        This takes over `relay`. Raises `OSError`. The caller must set a timeout.
+        This takes over `relay`. Raises `OtherFamilyError` or another `OSError`. The caller must set a timeout.
         """
         if technique is Technique.REVERSAL:
             return await self._reverse(relay, peer_id, token)
@@ -109,6 +117,8 @@ class RendezvousCaller:
         target = await self._request(relay, peer_id, token, RendezvousBody(technique))
         if not _is_remote(target.ip):
             raise ConnectionError("the tracker does not see its address, because it runs on that device")
+        if (":" in target.ip) != (":" in source[0]):
+            raise OtherFamilyError(target_uses_ipv6=":" in target.ip)
         async with asyncio.timeout(CONNECT_SECONDS):
             return await connect_to_ip(target.ip, target.port, source)
 
