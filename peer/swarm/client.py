@@ -100,6 +100,7 @@ class PeerClient:
             raise FetchError(Failure.DISCONNECTED, "this device is shutting down")
         with self._dialer.calling(endpoint, request.token) as call:
             response = await self._exchange(call, request)
+        self._dialer.report_response(call)
         response.path = call.route.path if call.route else None
         return response
 
@@ -112,15 +113,15 @@ class PeerClient:
         except aiohttp.ClientResponseError:
             error = FetchError(Failure.MALFORMED, "the response is not valid HTTP")
         except TimeoutError:
+            self._dialer.report_silence(call, _silent_since(silence))
             error = FetchError(Failure.STALLED)
         except OSError as cause:
             error = FetchError(Failure.DISCONNECTED, describe_connection_failure(cause))
         except aiohttp.ClientError:
             error = FetchError(Failure.DISCONNECTED, "the connection ended")
         except asyncio.CancelledError:
-            deadline = silence.when()
-            assert deadline is not None
-            if self._loop.time() - (deadline - SILENCE_SECONDS_MAX) >= SUSPECT_SECONDS:
+            if self._loop.time() - _silent_since(silence) >= SUSPECT_SECONDS:
+                self._dialer.report_silence(call, _silent_since(silence))
                 self._abort_similar_connections(call)
             raise
         self._abort_similar_connections(call)
@@ -163,6 +164,13 @@ class PeerClient:
             return response
         finally:
             del response  # An exception's traceback would keep the buffer until the garbage collector runs.
+
+
+def _silent_since(silence: asyncio.Timeout) -> float:
+    """Return the loop time since which a request has been waiting for bytes."""
+    deadline = silence.when()
+    assert deadline is not None
+    return deadline - SILENCE_SECONDS_MAX
 
 
 def _allocate_response(received: aiohttp.ClientResponse, request: Request) -> Response:

@@ -4,7 +4,8 @@ A *route* is one way to reach a peer: an address, a technique of the rendezvous,
 the route that last worked, then the peer's addresses, and then the relay, with staggered starts (RFC 8305). While a
 peer is relayed, the dialer looks for a direct route in the background, with exponential backoff.
 
-A route works once the TLS handshake has proved the peer's id, because a private address may lead to another host.
+A route works once the TLS handshake has proved the peer's id, because a private address may lead to another host. If
+requests then stall on it, the route is *demoted* for a while, and is tried only after all others have failed.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ import ssl
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 from weakref import WeakKeyDictionary
@@ -39,7 +40,8 @@ from trimaran.tasks import cancel_and_wait, wait_for_event
 log = logging.getLogger("trimaran.peer.swarm")
 
 
-STEP_SECONDS: Final = 5.0  # The timeout for opening one route, and again for its TLS handshake.
+OPEN_SECONDS: Final = 5.0  # The timeout for opening one route.
+HANDSHAKE_SECONDS: Final = 8.0  # Through a relay, a TLS handshake takes three round trips.
 DIAL_SECONDS: Final = 10.0  # The timeout for all routes together. The scheduler waits a little longer.
 # A route that has reached its handshake delays the next ones this long, so that a busy peer gets no further handshakes.
 HANDSHAKE_HEAD_START_SECONDS: Final = 2.0
@@ -48,6 +50,11 @@ SEARCH_HEAD_START_SECONDS: Final = 0.05  # This only lets the better of two work
 SEARCH_RETRY_SECONDS: Final = 2.0
 SEARCH_RETRY_SECONDS_MAX: Final = 600.0
 SEARCHES_MAX: Final = 16
+STALL_SECONDS: Final = (
+    10.0  # A route is demoted after this long without a response. A busy peer responds sooner.
+)
+DEMOTION_SECONDS: Final = 60.0  # This doubles with each further stall.
+DEMOTION_SECONDS_MAX: Final = 600.0
 REMEMBERED_PEERS_MAX: Final = 1024  # A member can register ever new peers.
 
 
@@ -92,6 +99,10 @@ class _Peer:
     failed_searches: int = 0
     search_at: float = 0.0  # The loop time before which no search starts.
     uses_ipv6: bool | None = None  # How the peer reaches the trackers, if a rendezvous has shown that.
+    # The loop time since which requests have been silent, if any has failed since the last complete response.
+    silent_since: float | None = None
+    stalls: int = 0
+    demoted_until: dict[Route, float] = field(default_factory=dict)  # In loop time.
 
 
 class Dialer:
@@ -137,12 +148,15 @@ class Dialer:
         peer = self._peer(call.endpoint.peer_id)
         remembered = peer.route
         routes = [*_direct_routes(call.endpoint), *self._relayed_routes()]
+        demoted = [route for route in routes if self._loop.time() < peer.demoted_until.get(route, 0.0)]
+        routes = [route for route in routes if route not in demoted]
         if remembered is not None and remembered.technique:
             rounds = [[remembered], routes]  # A rendezvous begins at the relay, so it would lose any race.
         elif remembered is not None and remembered.path is NetworkPath.RELAYED:
             rounds = [sorted(routes, key=lambda route: route.path is not NetworkPath.RELAYED)]
         else:
             rounds = [sorted(routes, key=lambda route: route != remembered)]
+        rounds.append(demoted)
         call.route, handler = await self._connect(call, rounds, handshake, HEAD_START_SECONDS)
         self._connections[handler] = call.endpoint.peer_id, call.route
         # A slow connection must not replace a route that was found meanwhile.
@@ -150,6 +164,31 @@ class Dialer:
             self._remember(call.endpoint.peer_id, peer, call.route)
         self._search_if_due(call)
         return handler
+
+    def report_response(self, call: Call) -> None:
+        """Record that a whole response has arrived."""
+        self._peer(call.endpoint.peer_id).silent_since = None
+
+    def report_silence(self, call: Call, since: float) -> None:
+        """Record that a request has failed, and had received nothing since a loop time. This may demote its route."""
+        peer, route, now = self._peer(call.endpoint.peer_id), call.route, self._loop.time()
+        if route is None or now < peer.demoted_until.get(route, 0.0):
+            return
+        peer.silent_since = min(since, peer.silent_since or since)
+        if now - peer.silent_since < STALL_SECONDS:
+            return
+        peer.silent_since = None
+        peer.stalls += 1
+        until = now + backoff_seconds(peer.stalls, DEMOTION_SECONDS, DEMOTION_SECONDS_MAX)
+        peer.demoted_until = {other: end for other, end in peer.demoted_until.items() if end > now} | {
+            route: until
+        }
+        log.info("requests to peer %s stall on the path %s", call.endpoint.peer_id[:12], route)
+        if peer.route == route:
+            peer.route = None
+        if route.path is not NetworkPath.RELAYED:
+            # A search tests only the handshake, so it would return to the same path at once.
+            peer.search_at = until
 
     def route_of(self, connection: ResponseHandler) -> Route:
         return self._connections[connection][1]
@@ -222,16 +261,16 @@ class Dialer:
         may_start = asyncio.Event()
         may_start.set()
 
-        def step_timeout() -> asyncio.Timeout:
-            return asyncio.timeout_at(min(deadline, self._loop.time() + STEP_SECONDS))
+        def step_timeout(seconds: float) -> asyncio.Timeout:
+            return asyncio.timeout_at(min(deadline, self._loop.time() + seconds))
 
         async def attempt(route: Route) -> tuple[Route, ResponseHandler]:
             await wait_for_event(may_start, HANDSHAKE_HEAD_START_SECONDS)
             try:
-                async with step_timeout():
+                async with step_timeout(OPEN_SECONDS):
                     opened = await self._open(call, route)
                 may_start.clear()
-                async with step_timeout():
+                async with step_timeout(HANDSHAKE_SECONDS):
                     return route, await handshake(opened)
             except (OSError, ValueError) as error:
                 may_start.set()
@@ -312,7 +351,7 @@ class Dialer:
         pause_seconds = backoff_seconds(
             peer.failed_searches + 1, SEARCH_RETRY_SECONDS, SEARCH_RETRY_SECONDS_MAX
         )
-        peer.search_at = self._loop.time() + pause_seconds
+        peer.search_at = max(peer.search_at, self._loop.time() + pause_seconds)
 
 
 _RENDEZVOUS_ROUTES: Final = [Route(technique.path, technique=technique) for technique in Technique]
