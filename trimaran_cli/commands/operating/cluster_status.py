@@ -77,10 +77,12 @@ async def fetch_status(client: TrackerClient, *, node_seconds_max: float) -> Clu
         except TrackerError as error:
             failures[node.id] = error.message.removeprefix(f"{node.address}: ")
             return
-        if response.cluster_id == cluster_id:
-            responses[node.id] = response
-        else:
+        if response.cluster_id != cluster_id:
             failures[node.id] = "belongs to another cluster now"  # This happens after `tracker restore`.
+        elif response.node != node.id:
+            failures[node.id] = f"{response.node} has its address now"
+        else:
+            responses[node.id] = response
 
     # A partitioned node may have a stale membership, so repeat until all members of the newest one have been queried.
     while remaining := [
