@@ -25,12 +25,17 @@ from trimaran.hints import command_line
 from trimaran.network.addresses import is_ip_address, is_private
 from trimaran.network.dialing import open_directly, open_through_proxy
 from trimaran.network.lifo_connector import tracker_dialer
+from trimaran.network.own_addresses import LOOPBACK, default_route_addresses
 from trimaran.network.peer_session import SingleUseConnector, peer_session
 from trimaran.network.proxy import describe_proxy, proxy_for
 from trimaran.network.resolver import CachingResolver
 from trimaran.reports import NetworkCheck, NetworkStep
 
 CLOCK_ERROR_SECONDS_MAX: Final = 3600  # Certificates tolerate a day, so a smaller error is never the cause.
+ROUND_TRIPS_PER_STEP: Final = (
+    3  # A step's timeout grows by this, so that a slow network does not look broken.
+)
+SLOW_ROUND_TRIP_SECONDS: Final = 0.7
 _RESTART_HINT: Final = f"The daemon reads it only when it starts, so then run `{command_line('stop')}` and `{command_line('start')}`."
 _PROXY_HINT: Final = (
     f"Many proxies allow only port 443. Check the address and any password in HTTPS_PROXY. {_RESTART_HINT}"
@@ -54,6 +59,16 @@ def describe_failure(check: NetworkCheck) -> str:
     return f"The {step.name} check for {check.target} failed: {step.detail}. {step.hint}".strip()
 
 
+def _describe_missing_route() -> str:
+    has_ipv4, has_ipv6 = (address != LOOPBACK for address in default_route_addresses())
+    if has_ipv4 == has_ipv6:
+        return "Connect this device to a network."
+    present, missing = ("IPv4", "IPv6") if has_ipv4 else ("IPv6", "IPv4")
+    return (
+        f"This network has only {present}, and that address needs {missing}. Use another network, or a VPN."
+    )
+
+
 class _Diagnosis:
     def __init__(self, url: URL, step_seconds: float) -> None:
         assert url.raw_host and url.port
@@ -68,8 +83,8 @@ class _Diagnosis:
             return False
         return tls is None or await self._check_certificate(tls)
 
-    def _passed(self, name: str, detail: str = "") -> None:
-        self.steps.append(NetworkStep(name=name, is_ok=True, detail=detail))
+    def _passed(self, name: str, detail: str = "", hint: str = "") -> None:
+        self.steps.append(NetworkStep(name=name, is_ok=True, detail=detail, hint=hint))
 
     def _failed(self, name: str, detail: str, hint: str) -> None:
         self.steps.append(NetworkStep(name=name, is_ok=False, detail=detail, hint=hint))
@@ -107,12 +122,17 @@ class _Diagnosis:
                 "TCP", os.strerror(error.errno).lower() if error.errno else "no answer", self._tcp_hint(error)
             )
             return None
-        self._passed("TCP", f"{(time.monotonic() - started_at) * 1000:.0f} ms")
+        round_trip_seconds = time.monotonic() - started_at
+        self._seconds += ROUND_TRIPS_PER_STEP * round_trip_seconds
+        hint = ""
+        if round_trip_seconds > SLOW_ROUND_TRIP_SECONDS:
+            hint = f"This network is slow: connecting took {round_trip_seconds:.1f} seconds, so requests may time out."
+        self._passed("TCP", f"{round_trip_seconds * 1000:.0f} ms", hint)
         return opened
 
     def _tcp_hint(self, error: OSError) -> str:
         if error.errno == errno.ENETUNREACH:
-            return "Connect this device to a network."
+            return _describe_missing_route()
         if isinstance(error, ConnectionRefusedError):
             return "No tracker is running at that address."
         if is_private(self._host):
@@ -163,7 +183,10 @@ class _Diagnosis:
             ):
                 (await http.get(self._url, ssl=tls, allow_redirects=False)).close()
         except (aiohttp.ClientError, OSError) as error:
-            hint = "A wrong clock, another cluster, or a proxy or load balancer that decrypts TLS can cause that."
+            hint = (
+                "If this network has a login page, open it in a browser. A wrong clock, another cluster, or a proxy "
+                "or load balancer that decrypts TLS can cause that too."
+            )
             self._failed("certificate", classify_failure(error).message, hint)
             return False
         self._passed("certificate")

@@ -39,6 +39,10 @@ CONNECT_SECONDS = 5.0  # The connect timeout for downloads.
 READ_TIMEOUT_SECONDS = 30.0  # The read timeout for downloads.
 WRONG_DATES_HINT = "check the date and time on this device and on the tracker"
 UNTRUSTED_HINT = "check the tracker's address, and give the cluster's CA with --ca or TRIMARAN_CA"
+IMPOSTOR_HINT = (
+    "if this network has a login page, open it in a browser; otherwise another cluster, or a proxy that decrypts TLS, "
+    "may answer at the tracker's address"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -176,7 +180,7 @@ class Exchange:
                     update_clock_offset(response.headers.get("Date"))
                 return _classify_response(request, response, body)
         except (aiohttp.ClientError, TimeoutError, OSError) as error:
-            return classify_failure(error)
+            return classify_failure(error, has_ca=self._trusted_ca.has_ca_file)
 
     async def download(self, url: str, request: Request, file: BinaryIO) -> AttemptResult:
         """Stream the response body into `file`, replacing its content. There is no overall timeout."""
@@ -191,7 +195,7 @@ class Exchange:
                     file.write(part)
                 return Succeeded(None)
         except (aiohttp.ClientError, TimeoutError) as error:
-            return classify_failure(error)
+            return classify_failure(error, has_ca=self._trusted_ca.has_ca_file)
 
 
 async def read_body(response: aiohttp.ClientResponse) -> bytes:
@@ -206,18 +210,23 @@ async def read_body(response: aiohttp.ClientResponse) -> bytes:
     return b"".join(parts)
 
 
-def classify_failure(error: Exception) -> Failed:
-    """Classify an aiohttp or operating system error, including whether the request may have been sent."""
+def classify_failure(error: Exception, *, has_ca: bool = True) -> Failed:
+    """Classify an aiohttp or operating system error, including whether the request may have been sent.
+
+    `has_ca` says whether the client has the cluster's CA, which decides the hint for an untrusted certificate.
+    """
     if isinstance(error, aiohttp.ClientConnectorCertificateError | aiohttp.ClientConnectorSSLError):
         cause = getattr(error, "certificate_error", None) or error.os_error
         reason = getattr(cause, "verify_message", None) or getattr(cause, "reason", None) or str(cause)
-        has_wrong_dates = getattr(cause, "verify_code", None) in DATE_ERRORS
+        hint = IMPOSTOR_HINT if has_ca else UNTRUSTED_HINT
+        if getattr(cause, "verify_code", None) in DATE_ERRORS:
+            hint = WRONG_DATES_HINT
         return Failed(
             f"its certificate is not trusted ({reason})",
             is_indefinite=False,
             is_permanent=True,
             code="untrusted-tracker",
-            hint=WRONG_DATES_HINT if has_wrong_dates else UNTRUSTED_HINT,
+            hint=hint,
         )
     if isinstance(error, _NOT_SENT):
         if isinstance(error, TimeoutError):

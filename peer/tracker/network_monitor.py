@@ -7,11 +7,10 @@ Timers do not help, because the monotonic clock stands still during sleep on Lin
 
 from __future__ import annotations
 
-import socket
 import time
 from typing import Final
 
-from trimaran.network.own_addresses import DEFAULT_ROUTE_PROBES, source_address_for
+from trimaran.network.own_addresses import default_route_addresses
 
 # NTP slews the clock by far less than this between two polls, and connections survive a shorter sleep.
 JUMP_SECONDS_MIN: Final = 5.0
@@ -22,14 +21,14 @@ class NetworkMonitor:
 
     def __init__(self) -> None:
         self._clock_offset_seconds = _clock_offset_seconds()
-        self._addresses = _default_route_addresses()
+        self._addresses = default_route_addresses()
 
     def poll(self) -> str | None:
         """Return a description of what has changed since the last call, or None. Sends nothing, and never blocks.
 
         A clock that was set cannot be told from sleep, and is reported too.
         """
-        offset_seconds, addresses = _clock_offset_seconds(), _default_route_addresses()
+        offset_seconds, addresses = _clock_offset_seconds(), default_route_addresses()
         jump_seconds = offset_seconds - self._clock_offset_seconds
         has_moved = addresses != self._addresses
         self._clock_offset_seconds, self._addresses = offset_seconds, addresses
@@ -40,8 +39,3 @@ class NetworkMonitor:
 
 def _clock_offset_seconds() -> float:
     return time.time() - time.monotonic()
-
-
-def _default_route_addresses() -> tuple[str, str]:
-    ipv4, ipv6 = DEFAULT_ROUTE_PROBES
-    return source_address_for(ipv4), source_address_for(ipv6, socket.AF_INET6)

@@ -1,4 +1,4 @@
-"""Discovery of this device's IPv4 addresses."""
+"""Discovery of this device's addresses."""
 
 from __future__ import annotations
 
@@ -72,6 +72,12 @@ def _interfaces() -> list[IPv4Interface]:
         for address in adapter.ips
         if isinstance(address.ip, str) and not adapter.name.startswith(_VIRTUAL_INTERFACES)
     ]
+
+
+def default_route_addresses() -> tuple[str, str]:
+    """Return the source addresses of the IPv4 and the IPv6 default route. A missing route gives `LOOPBACK`."""
+    ipv4, ipv6 = DEFAULT_ROUTE_PROBES
+    return source_address_for(ipv4), source_address_for(ipv6, socket.AF_INET6)
 
 
 def source_address_for(target: str, family: socket.AddressFamily = socket.AF_INET) -> str:

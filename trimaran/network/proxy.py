@@ -56,7 +56,10 @@ async def open_tunnel(proxy: URL, proxy_ip: str, host: str, port: int) -> socket
         raise ProxyFailedError(f"{describe_proxy(proxy)} is unreachable") from error
     except (ProxyError, ValueError) as error:
         if getattr(error, "error_code", None) in (401, 407):
-            raise ProxyFailedError(f"{describe_proxy(proxy)} rejects the user name or password") from error
+            raise ProxyFailedError(
+                f"{describe_proxy(proxy)} rejects the user name or password, or Basic authentication "
+                "(NTLM and Kerberos are not supported)"
+            ) from error
         raise ProxyFailedError(f"{describe_proxy(proxy)} has answered {str(error)[:100]!a}") from error
 
 

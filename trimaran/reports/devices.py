@@ -128,7 +128,7 @@ class NetworkStep(FrozenStruct):
     name: str
     is_ok: bool
     detail: str = ""
-    hint: str = ""  # What to do about a failure, in whole sentences.
+    hint: str = ""  # A warning, or what to do about a failure, in whole sentences.
 
 
 class NetworkCheck(FrozenStruct):
