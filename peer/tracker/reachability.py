@@ -21,6 +21,11 @@ def describe_reachability(addresses: list[str], relay: RelayClient, clock: Clust
         sentences = ["This device has no network address."]
     elif all(map(is_loopback_url, (*addresses, *relay.relay_urls()))):
         sentences = [f"Only peers on this device can reach this one at {listed}."]
+    elif relay.url and relay.problem:
+        sentences = [
+            f"Other peers reach this one at {listed}, or with the help of the trackers.",
+            relay.problem,
+        ]
     elif relay.url:
         sentences = [
             f"Other peers reach this one at {listed} or, failing that, with the help of the trackers."
@@ -29,8 +34,8 @@ def describe_reachability(addresses: list[str], relay: RelayClient, clock: Clust
         sentences = [
             f"Other peers must be able to connect to {listed}, because no tracker relays for this one now."
         ]
-        if relay.rejection:
-            sentences.append(relay.rejection)
+        if relay.problem:
+            sentences.append(relay.problem)
     if error := clock.error:
         sentences.append(f"{error[0].upper()}{error[1:]}. Correct the clock.")
     if not -CERTIFICATE_BEHIND_MS_MAX < clock.ahead_ms < CERTIFICATE_AHEAD_MS_MAX:

@@ -24,7 +24,7 @@ from peer.tracker.retries import jitter
 from trimaran.network.acceptor import ConnectionSlots, client_network
 from trimaran.network.addresses import host_and_port
 from trimaran.network.backoff import backoff_seconds
-from trimaran.network.dialing import closed_on_error, open_socket
+from trimaran.network.dialing import client_hello, closed_on_error, open_socket
 from trimaran.network.resolver import CachingResolver, preferring
 from trimaran.tasks import TaskSet, cancel_and_wait, wait_for_event
 
@@ -35,6 +35,11 @@ CONNECTING_MAX: Final = 128
 RETRY_SECONDS: Final = 0.5
 RETRY_SECONDS_MAX: Final = 30.0
 DISABLED_RETRY_SECONDS_MAX: Final = 600.0
+_LINE_TICKET_CHARS: Final = 32
+_OVER_QUOTA: Final = (
+    "Your daily relay quota is used up, so only members who have a direct path can download from this device. "
+    "An operator can raise relay_user_bytes_per_day in node.toml."
+)
 
 
 @dataclass(eq=False)
@@ -47,7 +52,8 @@ class RelayClient:
 
     def __post_init__(self) -> None:
         self.url: str | None = None  # The tracker that has the control stream now.
-        self.rejection: str | None = None  # Why a tracker has last refused to relay, with a hint.
+        self._rejection: str | None = None  # Why a tracker has last refused to relay, with a hint.
+        self._over_quota: set[str] = set()  # The trackers at which the user's quota was last used up.
         self._watched_url = ""
         self._disabled: set[str] = set()  # The trackers whose relay is turned off.
         self._stream: asyncio.Task[None] | None = None
@@ -56,6 +62,11 @@ class RelayClient:
         self._resolve = CachingResolver()
         self._connect_tasks = TaskSet()
         self._connect_slots: ConnectionSlots[asyncio.Task[None]] = ConnectionSlots(CONNECTING_MAX)
+
+    @property
+    def problem(self) -> str | None:
+        """Why others cannot download from this peer through a relay, in whole sentences, if a tracker has said so."""
+        return _OVER_QUOTA if self.url in self._over_quota else self._rejection
 
     def relay_urls(self) -> list[str]:
         """Return the trackers through which to call other peers, best first."""
@@ -102,11 +113,14 @@ class RelayClient:
 
     async def _use_first_tracker(self) -> None:
         """Read the control stream of the first tracker that provides one, until it ends."""
-        for tracker in sorted(self._client.ranked_trackers, key=lambda url: url != self._watched_url):
+        ranked = sorted(
+            self._client.ranked_trackers, key=lambda url: (url in self._over_quota, url != self._watched_url)
+        )
+        for tracker in ranked:
             try:
                 await self._read_stream(tracker)
             except ApiProblem as error:
-                self.rejection = f"{error.message} {error.hint}".strip()
+                self._rejection = f"{error.message} {error.hint}".strip()
                 if error.code == problems.UNSUPPORTED.code:
                     self._disabled.add(tracker)
             except (TrackerError, TimeoutError) as error:
@@ -118,12 +132,22 @@ class RelayClient:
         async with asyncio.timeout(CONNECT_SECONDS) as first_message:
             async for message in self._client.relay_peer(tracker, self._peer_id):
                 first_message.reschedule(None)
-                self.url, self.rejection = tracker, None
+                self.url, self._rejection = tracker, None
                 self._disabled.discard(tracker)
                 if message.caller is not None:
                     self._start_connecting(tracker, message.ticket, message.caller)
                 elif message.target and (circuit := self._circuits.pop(message.ticket, None)):
                     circuit.target.set_result(message.target)
+                elif not message.ticket:
+                    self._note_quota(tracker, is_over_quota=message.is_over_quota)
+
+    def _note_quota(self, tracker: str, *, is_over_quota: bool) -> None:
+        """Look for another tracker when the quota runs out, because each has its own."""
+        if not is_over_quota:
+            self._over_quota.discard(tracker)
+        elif tracker not in self._over_quota:
+            self._over_quota.add(tracker)
+            self.reconnect()
 
     def _start_connecting(self, tracker: str, ticket: str, caller: t.SocketAddress) -> None:
         """Start to claim an incoming connection. At the limit, the network with the most attempts loses one."""
@@ -135,16 +159,20 @@ class RelayClient:
     async def _connect_back(self, tracker: str, ticket: str, caller: t.SocketAddress) -> None:
         """Present a ticket on a new connection to the tracker, and hand the socket to the piece server."""
         circuit = self._circuits[ticket] = Circuit(caller)
-        resolve = preferring(
-            self._resolve, ipv6=":" in caller.ip
-        )  # Hole punching needs one family on both sides.
+        # Hole punching needs one family on both sides.
+        resolve = preferring(self._resolve, ipv6=":" in caller.ip)
         try:
             async with asyncio.timeout(CONNECT_SECONDS):
                 with closed_on_error(await open_socket(*host_and_port(tracker), resolve)) as opened:
-                    await asyncio.get_running_loop().sock_sendall(
-                        opened, f"TRIMARAN-RELAY {ticket}\n".encode()
-                    )
+                    await asyncio.get_running_loop().sock_sendall(opened, ticket_greeting(ticket))
         except (OSError, ValueError) as error:
             log.debug("a connection from the relay at %s failed: %r", tracker, error)
         else:
             self._events.relayed(opened, circuit)
+
+
+def ticket_greeting(ticket: str) -> bytes:
+    """Return the bytes with which a peer presents a ticket; see `RelayMessage`. Raises `ValueError`."""
+    if len(ticket) == _LINE_TICKET_CHARS:
+        return f"TRIMARAN-RELAY {ticket}\n".encode()
+    return client_hello(ticket)

@@ -7,20 +7,12 @@ from __future__ import annotations
 
 import itertools
 import socket
-import ssl
 import sys
 import time
 from collections import deque
 from contextlib import suppress
 
-
-def client_hello(server_name: str) -> bytes:
-    sent = ssl.MemoryBIO()
-    with suppress(ssl.SSLWantReadError):
-        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).wrap_bio(
-            ssl.MemoryBIO(), sent, server_hostname=server_name
-        ).do_handshake()
-    return sent.read()
+from trimaran.network.dialing import client_hello
 
 
 def flood(host: str, peer_id: str) -> None:

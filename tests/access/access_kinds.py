@@ -20,6 +20,7 @@ from cluster.api.logins import hash_access_key
 from cluster.client.client import TrackerClient
 from cluster.client.errors import ApiProblem
 from peer.swarm.messages import ListsBody, PagesBody
+from peer.tracker.relay_client import ticket_greeting
 from state_machine import commands as c
 from state_machine.commands import PublishVersion
 from state_machine.schema.invites import AccountGrant, GroupGrant, KeyGrant
@@ -213,7 +214,7 @@ async def relay_connection(world: World) -> Probe:
     caller.write(sent.read())
     ticket = await anext(message.ticket async for message in messages if message.ticket)
     _, called = await asyncio.open_connection(*host_and_port(world.url))
-    called.write(f"TRIMARAN-RELAY {ticket}\n".encode())
+    called.write(ticket_greeting(ticket))
     for end in (caller, called):
         world.stack.callback(end.close)
 

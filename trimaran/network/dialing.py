@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import socket
+import ssl
 from collections import deque
 from collections.abc import Callable, Coroutine, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any, Final, TypeVar
 
@@ -140,3 +141,12 @@ def closed_on_error(opened: socket.socket) -> Iterator[socket.socket]:
     except BaseException:
         opened.close()
         raise
+
+
+def client_hello(server_name: str) -> bytes:
+    """Return a TLS record with a new ClientHello for a server name. Raises `ValueError` for an invalid name."""
+    sent = ssl.MemoryBIO()
+    with suppress(ssl.SSLWantReadError):
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.wrap_bio(ssl.MemoryBIO(), sent, server_hostname=server_name).do_handshake()
+    return sent.read()

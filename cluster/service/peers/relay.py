@@ -6,12 +6,14 @@ The relay routes by TLS server name (SNI), and shares the port of the node's HTT
 - Another peer connects to any node. Its TLS ClientHello has the target's peer id as the server name.
 - The HTTP server offers every new connection to `Relay.receive`, which peeks at the ClientHello and sends the
   target a one-time ticket over the control request.
-- The target opens a connection to this node and presents the ticket. The relay then copies bytes between the
-  two connections, which form a *circuit*.
+- The target opens a connection to this node and presents the ticket, also as the server name in a ClientHello, so
+  that a firewall which allows only TLS lets it pass. The relay drops that message, and then copies bytes between
+  the two connections, which form a *circuit*.
 - A ClientHello or a ticket that arrives at the wrong node, as behind a load balancer, is passed on (`Forwarding`).
 
-Traffic is charged to the target's user, and all access keys of one creator count as one user. A connection is
-closed when that user's quota is exhausted, or when the target loses permission to use the relay.
+Traffic is charged to the target's user, and all access keys of one creator count as one user. Beyond that user's
+quota, a circuit may carry only enough for a rendezvous, so that peers can still find a direct path. A circuit is also
+closed when the target loses permission to use the relay.
 
 Throughout this module, `user` is therefore a quota owner rather than an account name.
 
@@ -22,10 +24,11 @@ peers authorize each other, as on a direct connection.
 from __future__ import annotations
 
 import asyncio
+import base64
 import re
 import secrets
 import socket
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Final, TypeAlias
@@ -37,8 +40,10 @@ from cluster.service.problems import ProblemError
 from cluster.service.settings import ServiceSettings
 from trimaran.network.acceptor import ConnectionSlots, client_network, unmap_ipv4, until_readable
 from trimaran.network.dialing import closed_on_error
+from trimaran.releases import SILENT_VERSION
 from trimaran.system.resource_limits import descriptor_limit
 from trimaran.tasks import TaskSet
+from trimaran.version import __version__
 
 GREETING_SECONDS: Final = 3.0  # The timeout for the ClientHello or ticket on a new connection.
 CONNECT_BACK_SECONDS: Final = 5.0  # The timeout for the target peer to connect back.
@@ -46,15 +51,21 @@ IDLE_SECONDS: Final = 120.0  # Peers close their idle connections sooner than th
 DAY_SECONDS: Final = 86_400
 # Per control request. A ticket stays queued after its circuit has ended, so the connection limits do not cover it.
 UNSENT_TICKETS_MAX: Final = 256
+# The daily allowance beyond a user's quota: for each circuit, for the callers in one network, and for all callers.
+RENDEZVOUS_BYTES_MAX: Final = 32 << 10
+NETWORK_ALLOWANCE_BYTES: Final = 16 << 20
+ALLOWANCE_BYTES: Final = 64 << 20
 _CHUNK_BYTES: Final = 128 << 10
 # How far a user may run ahead of the rate limit. Shorter sleeps would be too inaccurate.
 _BURST_SECONDS: Final = 0.05
 _POLL_SECONDS: Final = 0.01  # The polling interval while a ClientHello or ticket is incomplete.
 _GREETING_BYTES_MAX: Final = 5 + (16 << 10)  # The maximum size of a TLS record, including its header.
-_TICKET: Final = re.compile(rb"TRIMARAN-RELAY ([0-9a-f]{32})\n")
+_TICKET: Final = re.compile(
+    rb"TRIMARAN-RELAY ([0-9a-f]{32})\n"
+)  # Peers of release 1.0 present a ticket like this.
 _LINE_BYTES_MAX: Final = 80  # This is longer than a ticket or a query.
 _TLS_HANDSHAKE: Final = b"\x16"
-# Matches a TLS server_name extension (RFC 6066, section 3) that holds a 52-character peer id.
+# Matches a TLS server_name extension (RFC 6066, section 3) that holds a peer id or a ticket.
 _PEER_NAME: Final = re.compile(rb"\x00\x00\x00\x39\x00\x37\x00\x00\x34([a-z2-7]{52})")
 
 _Circuit: TypeAlias = "asyncio.Task[None]"
@@ -69,25 +80,35 @@ class _UserQuota:
         self._free_at = 0.0  # The loop time at which all counted bytes are paid for under the rate limit.
         self._day = 0  # Days are counted on the event loop's monotonic clock, not by the calendar.
         self._bytes_today = 0
+        self._allowance_used: Counter[str] = (
+            Counter()
+        )  # Today's bytes beyond the quota, by the caller's network.
+        self._allowance_total = 0
 
-    def has_quota(self, now: float) -> bool:
-        """Return whether any of the daily quota is left at the loop time `now`.
-
-        Only this method resets the counter for a new day. `Relay.disconnect_ineligible` calls it regularly.
-        """
-        day = int(now // DAY_SECONDS)
+    def has_quota(self) -> bool:
+        """Return whether any of the daily quota is left. This also resets the counters on a new day."""
+        day = int(asyncio.get_running_loop().time() // DAY_SECONDS)
         if day != self._day:
-            self._day, self._bytes_today = day, 0
+            self._day, self._bytes_today, self._allowance_total = day, 0, 0
+            self._allowance_used.clear()
         return self._bytes_today < self._settings.relay_user_bytes_per_day
 
-    async def count(self, count: int) -> None:
-        """Count bytes before they are relayed, and sleep to enforce the rate.
+    async def count(self, count: int, circuit_bytes: int, network: str) -> None:
+        """Count bytes before they are relayed, and sleep to enforce the rate. Raises OSError if over quota.
 
-        Raises OSError if over quota.
+        `circuit_bytes` is what their circuit has carried, including them, and `network` is the caller's.
         """
         now = asyncio.get_running_loop().time()
-        self._bytes_today += count
-        if self._bytes_today > self._settings.relay_user_bytes_per_day:
+        if self.has_quota():
+            self._bytes_today += count
+        elif (
+            circuit_bytes <= RENDEZVOUS_BYTES_MAX
+            and self._allowance_used[network] < NETWORK_ALLOWANCE_BYTES
+            and self._allowance_total < ALLOWANCE_BYTES
+        ):
+            self._allowance_used[network] += count
+            self._allowance_total += count
+        else:
             raise ConnectionAbortedError("the quota is used up")
         self._free_at = max(self._free_at, now) + count / self._settings.relay_user_bytes_per_second
         if self._free_at > now + _BURST_SECONDS:
@@ -97,12 +118,21 @@ class _UserQuota:
 class WaitingPeer:
     """A peer with an open control request. The request's handler streams `messages` until it gets None."""
 
-    def __init__(self, user: str, is_allowed: Callable[[], bool], is_connected: Callable[[], bool]) -> None:
+    def __init__(
+        self, user: str, is_allowed: Callable[[], bool], is_connected: Callable[[], bool], release: str
+    ) -> None:
+        self._release = release
         self.is_connected = is_connected
         self.redeemed_tickets = 0
         self.user = user
         self.is_allowed = is_allowed
         self.messages: asyncio.Queue[t.RelayMessage | None] = asyncio.Queue()
+
+    def new_ticket(self) -> str:
+        """Return a ticket in the form of a peer id, which a node of release 1.0 passes on too."""
+        if self._release == SILENT_VERSION:
+            return secrets.token_hex(16)
+        return base64.b32encode(secrets.token_bytes(32)).decode().rstrip("=").lower()
 
 
 class Relay:
@@ -133,16 +163,12 @@ class Relay:
         for circuit in (*self._circuits, *self._forwarded):
             circuit.cancel()
 
-    def is_eligible(self, peer: WaitingPeer) -> bool:
-        """Return whether the peer may still use the relay, and its user has quota left."""
-        return peer.is_allowed() and self._users[peer.user].has_quota(asyncio.get_running_loop().time())
+    def heartbeat(self, peer: WaitingPeer) -> t.RelayMessage:
+        return t.RelayMessage(is_over_quota=not self._users[peer.user].has_quota())
 
     def disconnect_ineligible(self) -> None:
-        """Disconnect the peers that have lost their permission or quota.
-
-        Call this several times per second.
-        """
-        unserved = {peer for peer in set(self._circuits.values()) if not self.is_eligible(peer)}
+        """Disconnect the peers that have lost their permission. Call this several times per second."""
+        unserved = {peer for peer in set(self._circuits.values()) if not peer.is_allowed()}
         for peer in unserved:
             peer.messages.put_nowait(None)
         for circuit, peer in self._circuits.items():
@@ -151,12 +177,17 @@ class Relay:
 
     @contextmanager
     def register_target(
-        self, peer_id: str, user: str, is_allowed: Callable[[], bool], is_connected: Callable[[], bool]
+        self,
+        peer_id: str,
+        user: str,
+        is_allowed: Callable[[], bool],
+        is_connected: Callable[[], bool],
+        release: str = __version__,
     ) -> Iterator[WaitingPeer]:
         """Register a peer as a relay target for the duration of the `with` block.
 
         Its circuits stay open while `is_allowed` returns True. `is_connected` says whether the control request is
-        still open. Raises `ProblemError` if the relay is disabled or the user's daily quota is exhausted.
+        still open, and `release` is the peer's. Raises `ProblemError` if the relay is disabled.
         """
         if not self._is_enabled:
             raise ProblemError(
@@ -164,14 +195,8 @@ class Relay:
                 "The relay is disabled on this node.",
                 hint="An operator can enable it with relay_connections_max in node.toml.",
             )
-        if not self._users[user].has_quota(asyncio.get_running_loop().time()):
-            raise ProblemError(
-                kinds.OVERLOADED,
-                "Your daily relay quota on this node is used up.",
-                retry_after_seconds=3600.0,
-            )
-        peer = WaitingPeer(user, is_allowed, is_connected)
-        peer.messages.put_nowait(t.RelayMessage())
+        peer = WaitingPeer(user, is_allowed, is_connected, release)
+        peer.messages.put_nowait(self.heartbeat(peer))
         previous = self._peers.get(peer_id)
         if previous is not None:  # The peer has reconnected, so its previous control request is dead.
             previous.messages.put_nowait(None)
@@ -223,7 +248,7 @@ class Relay:
         return True
 
     def _has(self, key: str) -> bool:
-        """Return whether a ticket is awaited here, or a peer waits here. The two kinds of key differ in length."""
+        """Return whether a ticket is awaited here, or a peer waits here."""
         if key in self._pending_tickets:
             return not self._pending_tickets[key].done()
         return key in self._peers and self._peers[key].is_connected()
@@ -254,7 +279,7 @@ class Relay:
         At a connection limit, the network or user with the most circuits loses one. The caller is
         disconnected if the peer has fallen behind in reading its tickets.
         """
-        if not self.is_eligible(peer) or peer.messages.qsize() >= UNSENT_TICKETS_MAX:
+        if not peer.is_allowed() or peer.messages.qsize() >= UNSENT_TICKETS_MAX:
             caller.close()
             return
         user = self._users[peer.user]
@@ -280,7 +305,13 @@ class Relay:
         self, caller: socket.socket, peer: WaitingPeer, address: t.SocketAddress, user: _UserQuota
     ) -> None:
         """Ask the target to connect back, then copy bytes until both directions are closed."""
-        ticket = secrets.token_hex(16)
+        ticket, network, circuit_bytes = peer.new_ticket(), client_network(address.ip), 0
+
+        async def count(size_bytes: int) -> None:
+            nonlocal circuit_bytes
+            circuit_bytes += size_bytes
+            await user.count(size_bytes, circuit_bytes, network)
+
         redeemed_before = peer.redeemed_tickets
         target_connection = self._pending_tickets[ticket] = asyncio.get_running_loop().create_future()
         peer.messages.put_nowait(t.RelayMessage(ticket=ticket, caller=address))
@@ -289,7 +320,7 @@ class Relay:
                 target, source = await target_connection
             peer.redeemed_tickets += 1
             peer.messages.put_nowait(t.RelayMessage(ticket=ticket, target=source))
-            await _copy_both_ways(caller, target, user.count)
+            await _copy_both_ways(caller, target, count)
         except TimeoutError:
             # The target may have moved to another node, which callers reach only once it is unknown here.
             if peer.redeemed_tickets == redeemed_before:

@@ -83,8 +83,9 @@ async def test_a_connection_is_closed_when_the_permission_is_revoked(
 
 async def test_a_connection_is_closed_at_the_quota(trackers: Trackers) -> None:
     async with relayed(trackers) as (caller, reader):
-        caller.write(bytes(5000))
-        assert len(await reader.read()) <= 1000
+        caller.write(bytes(1 << 20))
+        # The read that crosses the quota is still relayed.
+        assert len(await reader.read()) <= 1000 + (128 << 10)
 
 
 async def test_an_outsider_with_an_old_account_cannot_use_the_relay_or_see_groups(trackers: Trackers) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import socket
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
@@ -14,13 +14,14 @@ import pytest
 
 from cluster.api import certificates, signatures
 from cluster.consensus import NodeInfo
+from cluster.service.peers import relay as relay_module
 from cluster.service.peers.forwarding import Forwarding
-from cluster.service.peers.relay import UNSENT_TICKETS_MAX, Relay, WaitingPeer
-from cluster.service.problems import ProblemError
+from cluster.service.peers.relay import RENDEZVOUS_BYTES_MAX, UNSENT_TICKETS_MAX, Relay, WaitingPeer
 from cluster.service.settings import ServiceSettings
+from peer.tracker.relay_client import ticket_greeting
 from testkit.logins import peer_id
-from testkit.network.ticket_flood import client_hello
 from testkit.waiting import HANG_SECONDS
+from trimaran.network.dialing import client_hello
 
 ADAS = peer_id("ada's")
 OTHER_NODES_KEY = certificates.new_key()
@@ -74,16 +75,19 @@ async def ticket(peer: WaitingPeer) -> bytes:
     async with asyncio.timeout(HANG_SECONDS):
         while (message := await peer.messages.get()) is not None:
             if message.caller:
-                return f"TRIMARAN-RELAY {message.ticket}\n".encode()
+                return ticket_greeting(message.ticket)
     raise AssertionError("the relay has ended the request")
 
 
-async def test_bytes_are_relayed_in_both_directions(tmp_path: Path) -> None:
+@pytest.mark.parametrize(("release", "start"), [("1.0", b"TRIMARAN-RELAY "), ("1.1.0", b"\x16\x03")])
+async def test_bytes_are_relayed_in_both_directions(tmp_path: Path, release: str, start: bytes) -> None:
     async with running(tmp_path) as (relay, connect):
-        with relay.register_target(ADAS, "ada", lambda: True, lambda: True) as peer:
+        with relay.register_target(ADAS, "ada", lambda: True, lambda: True, release) as peer:
             first = client_hello(ADAS)
             caller = await connect(first)
-            called = await connect(await ticket(peer))
+            greeting = await ticket(peer)
+            assert greeting.startswith(start)
+            called = await connect(greeting)
             loop = asyncio.get_running_loop()
             assert await received(called) == first
             await loop.sock_sendall(called, b"reply")
@@ -142,21 +146,30 @@ async def test_tickets_do_not_pile_up_for_a_peer_that_does_not_read_them(tmp_pat
             assert await received(await connect(await ticket(peer))) == first
 
 
-async def test_a_user_over_the_daily_quota_is_rejected(tmp_path: Path) -> None:
-    async with running(tmp_path, relay_user_bytes_per_day=1000) as (relay, connect):
+async def test_a_user_over_the_daily_quota_keeps_a_bounded_allowance(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(relay_module, "NETWORK_ALLOWANCE_BYTES", 3 * RENDEZVOUS_BYTES_MAX)
+    async with running(tmp_path, relay_user_bytes_per_day=1) as (relay, connect):
         with relay.register_target(ADAS, "ada", lambda: True, lambda: True) as peer:
-            caller = await connect(client_hello(ADAS))
-            called = await connect(await ticket(peer))
-            await asyncio.get_running_loop().sock_sendall(called, bytes(2000))
-            await received(caller)
-            assert await received(await connect(client_hello(ADAS))) == b""
-        with (
-            pytest.raises(ProblemError, match="daily relay quota"),
-            relay.register_target(ADAS, "ada", lambda: True, lambda: True),
-        ):
-            pass
-        with relay.register_target(peer_id("ben's"), "ben", lambda: True, lambda: True):
-            pass
+
+            async def bytes_until_closed() -> int:
+                caller = await connect(client_hello(ADAS))
+                called, total = await connect(await ticket(peer)), 0
+                while True:
+                    with suppress(ConnectionError):
+                        await asyncio.get_running_loop().sock_sendall(called, bytes(1000))
+                    if not (data := await received(caller)):
+                        return total
+                    total += len(data)
+
+            assert not relay.heartbeat(peer).is_over_quota
+            sizes = [await bytes_until_closed() for _ in range(5)]
+            assert all(RENDEZVOUS_BYTES_MAX // 2 < size <= RENDEZVOUS_BYTES_MAX for size in sizes[:3])
+            assert sizes[-1] == 0
+            assert relay.heartbeat(peer).is_over_quota
+        with relay.register_target(peer_id("ben's"), "ben", lambda: True, lambda: True) as other:
+            assert not relay.heartbeat(other).is_over_quota
 
 
 @pytest.mark.parametrize("forgery", [None, "key", "nonce", "address", "recipient"])

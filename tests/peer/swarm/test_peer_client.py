@@ -222,7 +222,7 @@ async def test_an_unresponsive_address_does_not_delay_the_next_one(
 ) -> None:
     _, client, endpoint = peer
     # The first address outlasts the test, so only an attempt that does not wait for it can succeed.
-    monkeypatch.setattr("peer.swarm.dialer.STEP_SECONDS", 10 * HANG_SECONDS)
+    monkeypatch.setattr("peer.swarm.dialer.OPEN_SECONDS", 10 * HANG_SECONDS)
     monkeypatch.setattr("peer.swarm.dialer.DIAL_SECONDS", 10 * HANG_SECONDS)
     # With a full queue, the kernel drops further attempts to connect, as a router does.
     with (
@@ -290,7 +290,7 @@ async def test_requests_share_the_open_connection_while_no_new_one_can_be_made()
 async def test_addresses_that_accept_and_stay_silent_do_not_block_the_others(
     peer: tuple[Peer, PeerClient, Endpoint], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("peer.swarm.dialer.STEP_SECONDS", 3600)
+    monkeypatch.setattr("peer.swarm.dialer.HANDSHAKE_SECONDS", 3600)
     monkeypatch.setattr("peer.swarm.dialer.HANDSHAKE_HEAD_START_SECONDS", 0.01)
     _, client, endpoint = peer
     with socket.create_server(("127.0.0.1", 0)) as silent:
