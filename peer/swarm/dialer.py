@@ -28,6 +28,7 @@ from msgspec import Struct
 
 from peer.caches import evict_oldest
 from peer.swarm.connection_errors import describe_connection_failure
+from peer.swarm.probe import probe
 from peer.swarm.rendezvous import OtherFamilyError, RendezvousCaller, Technique
 from trimaran.network.addresses import host_and_port, is_private
 from trimaran.network.backoff import backoff_seconds
@@ -219,17 +220,20 @@ class Dialer:
             self._peers.pop(peer_id, None)
 
     async def test_routes(self, call: Call) -> dict[Route, str | None]:
-        """Try every route at once, and return why each has failed, or None for one that works."""
-
-        async def test(route: Route) -> str | None:
-            try:
-                await self._connect(call, [[route]], partial(self._verify, call), 0)
-            except ConnectionError as error:
-                return str(error).removeprefix(f"{route}: ")
-            return None
-
+        """Try every route at once, and return the result of `test_route` for each."""
         routes = [*_direct_routes(call.endpoint), *_RENDEZVOUS_ROUTES, *self._relayed_routes()]
-        return dict(zip(routes, await asyncio.gather(*map(test, routes)), strict=True))
+        failures = await asyncio.gather(*(self.test_route(call, route) for route in routes))
+        return dict(zip(routes, failures, strict=True))
+
+    async def test_route(self, call: Call, route: Route) -> str | None:
+        """Download test data on a new connection. Return why that has failed, or None if the route works."""
+        try:
+            async with asyncio.timeout(OPEN_SECONDS):
+                opened = await self._open(call, route)
+            await probe(opened, call.endpoint.peer_id, call.token, self.tls())
+        except (OSError, ValueError) as error:
+            return _describe_failure(route, error)
+        return None
 
     def _peer(self, peer_id: str) -> _Peer:
         peer = self._peers[peer_id] = self._peers.pop(peer_id, _Peer())
@@ -371,7 +375,7 @@ def _is_public_ipv6(address: str) -> bool:
 
 def _describe_failure(route: Route, error: Exception) -> str:
     if route.path is NetworkPath.RELAYED and isinstance(error, ConnectionResetError):
-        return "it is not connected to a tracker"
+        return "the tracker has no connection to it"
     if route.path is NetworkPath.RELAYED and isinstance(error, TimeoutError | ConnectionRefusedError):
         return "either the peer or the tracker does not answer"
     if route.technique and isinstance(error, TimeoutError | ConnectionRefusedError):

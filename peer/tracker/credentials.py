@@ -99,6 +99,10 @@ class Credentials:
         saved = self._rights.tokens.get(group)
         return saved.token if saved is not None and saved.expires_at_ms > self._clock.now_ms() else None
 
+    def any_token(self) -> str | None:
+        """Return the valid token of any group, or None."""
+        return next(filter(None, map(self.token, self._rights.tokens)), None)
+
     def has_fresh_token(self, group: str) -> bool:
         """Return whether the group's token is valid, and younger than twice `TOKEN_AGE_MS_MAX`.
 

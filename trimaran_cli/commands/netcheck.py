@@ -9,8 +9,9 @@ from trimaran_cli.common_options import DEFAULTS, CommonOptions
 def netcheck(peer: str = "", /, *, common: CommonOptions = DEFAULTS) -> int:
     """Find out why a connection to the trackers or to a peer fails.
 
-    For each tracker, it tests the proxy, the name, TCP, TLS, the clock and the certificate. For a peer, it tests each
-    path: direct, reversed, punched and relayed. One working path is enough.
+    For each tracker, it tests the proxy, the name, TCP, TLS, the clock and the certificate, and whether others can
+    download from this device through the relay. For a peer, it downloads test data on each path: direct, reversed,
+    punched and relayed. One working path is enough.
 
     The exit code is 6 if no tracker is reachable, or none of the peer's devices.
 
@@ -37,7 +38,9 @@ def _lines(check: NetworkCheck) -> list[str]:
         lines.append(f"  {'ok' if step.is_ok else 'failed':<8}{step.name:<13}{step.detail}".rstrip())
     lines += [f"  {step.hint}" for step in check.steps if step.hint]
     if check.kind == "peer" and not check.is_reachable:
-        lines.append("  If a tracker is reachable, then that device is offline or its daemon is stopped.")
+        lines.append(
+            f"  If that device is running, `{command_line('netcheck')}` on it shows why it cannot serve."
+        )
     if {step.name for step in check.steps if step.is_ok} == {NetworkPath.RELAYED}:
         lines.append(
             "  Transfers work, but pass through a tracker. An open port on either device may avoid that: "

@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from typing import Final
+
+from msgspec.structs import replace
 
 from cluster.api import types as t
 from cluster.client.diagnosis import describe_failure
 from peer.errors import translated_errors
+from peer.home.account import signed_in_user
 from peer.home.home import load_cluster
 from peer.rpc.host import Host, handles
 from peer.session.engine import Engine
-from peer.swarm.dialer import Call, Endpoint
+from peer.swarm.dialer import Call, Endpoint, Route
 from state_machine.schema.names import is_key_user
 from trimaran.client import Client
 from trimaran.errors import NotFoundError
@@ -20,10 +24,15 @@ from trimaran.hints import command_line
 from trimaran.home import has_tracker
 from trimaran.network.addresses import is_private_url
 from trimaran.network.own_addresses import local_ip_addresses
-from trimaran.reports import NetworkCheck, NetworkStep
+from trimaran.reports import NetworkCheck, NetworkPath, NetworkStep
 
 STEP_SECONDS: Final = 5.0
 STATUS_STEP_SECONDS: Final = 2.0
+_RELAY_HINT: Final = (
+    "Others can download from it only if they can connect directly. "
+    "If this network allows only TLS, the tracker must run Trimaran 1.1 or later."
+)
+POLL_SECONDS: Final = 0.1
 DEVICES_MAX: Final = 8  # An access key can have thousands.
 
 
@@ -33,10 +42,47 @@ async def netcheck(host: Host, peer: str) -> list[NetworkCheck]:
         async with host.trackers() as client:
             checks = await client.diagnose(STEP_SECONDS)
     checks.sort(key=lambda check: not check.is_reachable)
+    tests = []
     if peer:
         engine = await host.engine()
-        checks += await asyncio.gather(*(_check_peer(engine, *found) for found in _find_peers(engine, peer)))
-    return checks
+        tests = [_check_peer(engine, *found) for found in _find_peers(engine, peer)]
+    return await asyncio.gather(*(_with_relay_step(host, check) for check in checks), *tests)
+
+
+async def _with_relay_step(host: Host, check: NetworkCheck) -> NetworkCheck:
+    """Add to a tracker's check whether others can download from this device through that tracker."""
+    if not check.is_reachable or signed_in_user(host.options.home_folder) is None:
+        return check
+    if (engine := host.running_engine) is None:
+        step = _idle_step(f"To serve its files: {command_line('start')}")
+    elif (token := engine.agent.credentials.any_token()) is None:
+        step = _idle_step("Join or create a group first.")
+    else:
+        step = await _call_own_device(engine, check.target, token)
+    return replace(check, steps=[*check.steps, step])
+
+
+def _idle_step(hint: str) -> NetworkStep:
+    return NetworkStep(name="relay", is_ok=False, detail="this device serves nothing now", hint=hint)
+
+
+async def _call_own_device(engine: Engine, tracker: str, token: str) -> NetworkStep:
+    """Download test data from this device through a tracker's relay, as another member would."""
+    relay = engine.agent.relay
+    with suppress(TimeoutError):
+        async with asyncio.timeout(STEP_SECONDS):
+            while not (relay.url or relay.problem):  # noqa: ASYNC110 - the engine may have just started
+                await asyncio.sleep(POLL_SECONDS)
+    call = Call(Endpoint(engine.peer_id, ()), token)
+    failure = await engine.dialer.test_route(call, Route(NetworkPath.RELAYED, tracker))
+    if failure is None:
+        return NetworkStep(name="relay", is_ok=True, detail="others can download from this device")
+    return NetworkStep(
+        name="relay",
+        is_ok=False,
+        detail=f"this device cannot serve through the tracker: {failure}",
+        hint=relay.problem or _RELAY_HINT,
+    )
 
 
 def _find_peers(engine: Engine, name: str) -> list[tuple[str, t.SwarmPeer]]:
@@ -79,8 +125,9 @@ async def explain_outage(host: Host, user: str) -> str:
     home = host.options.home_folder
     async with host.trackers() as client:
         checks = await client.diagnose(STATUS_STEP_SECONDS)
-    if any(check.is_reachable for check in checks):
-        return "A tracker accepts connections, but has not responded in time."
+    if reachable := next((check for check in checks if check.is_reachable), None):
+        hints = (step.hint for step in reachable.steps if step.hint)
+        return " ".join(["A tracker accepts connections, but has not responded in time.", *hints])
     # Old addresses fail early, so the attempt that got furthest says the most.
     cluster = load_cluster(home)
     current_urls = cluster.node_urls if cluster else ()
