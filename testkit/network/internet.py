@@ -10,6 +10,7 @@ import itertools
 import os
 import shutil
 import subprocess
+from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import replace
 from pathlib import Path
@@ -29,6 +30,19 @@ table inet wall {{
     chain pass {{ type filter hook forward priority 0; iifname eth0 ct state new ct status & dnat == 0 drop; }}
     chain own {{ type filter hook input priority 0; iifname eth0 meta l4proto tcp ct state new {unexpected}; }}
 }}
+"""
+_TLS_FIREWALL: Final = """
+global
+    maxconn 200
+listen firewall
+    mode tcp
+    bind :8443
+    timeout connect 5s
+    timeout client 5m
+    timeout server 5m
+    tcp-request inspect-delay 5s
+    tcp-request content reject unless {{ req.ssl_hello_type 1 }}
+    server tracker {server}:443
 """
 _numbers = itertools.count(1)
 
@@ -95,17 +109,44 @@ class Internet(ExitStack):
         )
         return router
 
+    def dual_stack_host(self, router: Host) -> Host:
+        """Create the only host of a LAN, with a public IPv6 address behind the router's stateful firewall."""
+        return self._host_with_ipv6(router)[0]
+
     def ipv6_only_host(self) -> Host:
         """Create a host with a public IPv6 address behind a stateful firewall."""
-        router = self.router()
+        host, address = self._host_with_ipv6(self.router())
+        run_on(host, "ip -4 addr flush dev eth0")
+        return replace(host, address=address)
+
+    def _host_with_ipv6(self, router: Host) -> tuple[Host, str]:
         host, prefix = self.host(router), f"2a00:77:{next(self._last_octets)}:"
         run_on(self.backbone, f"ip route add {prefix}:/64 via {ipv6_address(router)}")
         run_on(router, f"ip addr add {prefix}:1/64 dev lan")
-        run_on(
-            host,
-            f"ip -4 addr flush dev eth0; ip addr add {prefix}:2/64 dev eth0; ip route add ::/0 via {prefix}:1",
+        run_on(host, f"ip addr add {prefix}:2/64 dev eth0; ip route add ::/0 via {prefix}:1")
+        return host, f"{prefix}:2"
+
+    def set_hosts(self, host: Host, addresses: Mapping[str, Sequence[str]]) -> Host:
+        """Return the host with its own view of the DNS (see ip-netns(8)). A later call affects running programs too."""
+        folder = Path("/etc/netns", host.name)
+        folder.mkdir(parents=True, exist_ok=True)
+        self.callback(shutil.rmtree, folder, ignore_errors=True)
+        lines = [f"{address} {name}\n" for name in addresses for address in addresses[name]]
+        (folder / "hosts").write_text("".join(["127.0.0.1 localhost\n", *lines]))
+        # The fork server would enter the namespace without mounting the file, and does not recognize this prefix.
+        return replace(host, prefix=("env", *host.prefix))
+
+    def allow_only_tls(self, router: Host, server: Host) -> None:
+        """Let a LAN reach only port 443 of a server, with connections that begin with a TLS ClientHello."""
+        settings = self.folder / f"{router.name}.cfg"
+        settings.write_text(_TLS_FIREWALL.format(server=server.address))
+        firewall = Process(
+            ["haproxy", "-db", "-f", str(settings)], settings.with_suffix(".log"), prefix=router.prefix
         )
-        return replace(host, address=f"{prefix}:2")
+        self.callback(firewall.kill)
+        wait_until(lambda: bool(run_on(router, "ss -Hltn")), 30, "the firewall listens", [firewall])
+        run_on(router, "nft add rule ip nat in iifname lan tcp dport 443 redirect to 8443")
+        drop(router, "iifname lan")
 
     def start_proxy(self, router: Host) -> str:
         """Make a proxy with a password the only way out of a LAN, and only to port 443. Return its URL."""

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import filecmp
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
+
+import tomlkit
 
 from testkit.cli_users import Person, first_json_output
 from testkit.files import random_file
@@ -42,10 +45,20 @@ def transfer(sharer: Person, downloader: Person, size_bytes: int = 4 << 20) -> A
 
 
 class RemoteTeam:
-    """The first member owns the group `crew`. Members use the address `entry`, if the tracker's own is private."""
+    """The first member owns the group `crew`. Members use the address `entry`, if the tracker's own is private.
 
-    def __init__(self, internet: Internet, tracker_host: Host | None = None, entry: str = "") -> None:
+    `service` has settings for the table of that name in `node.toml`.
+    """
+
+    def __init__(
+        self,
+        internet: Internet,
+        tracker_host: Host | None = None,
+        entry: str = "",
+        service: Mapping[str, int] | None = None,
+    ) -> None:
         self.internet = internet
+        self._service = service
         self.server = person_on(internet, "n1", tracker_host or internet.host())
         self.tracker = self._run_node(
             self.server, "--node-id", "n1", "--raft", f"{self.server.host.address}:7100"
@@ -70,10 +83,17 @@ class RemoteTeam:
 
     def add(self, name: str, network: str) -> Person:
         """Add a member in a new network, of a kind that docs/reference/network.md names."""
-        person = self._person_in(name, network)
-        entry = (
-            f"[{ipv6_address(self.server.host)}]:443" if ":" in person.host.address else f"{self._entry}:443"
-        )
+        host, variables = self._host_in(network)
+        return self.add_on(name, host, variables=variables)
+
+    def add_on(
+        self, name: str, host: Host, *, entry: str = "", variables: Mapping[str, str] | None = None
+    ) -> Person:
+        """Add a member on a host. `entry` is the tracker's HOST:PORT for that member, if not the usual one."""
+        person = person_on(self.internet, name, host)
+        person.variables |= variables or {}
+        if not entry:
+            entry = f"[{ipv6_address(self.server.host)}]:443" if ":" in host.address else f"{self._entry}:443"
         if self._owner is not None:
             link = self._owner.answer("invite", "create", "crew")["link"]
             person.answer("join", link, "--name", name, "--trackers", entry)
@@ -107,12 +127,16 @@ class RemoteTeam:
             "[::]:443",
             *data,
         )
+        if self._service:
+            with Path(data[1], "node.toml").open("a") as settings:
+                tomlkit.dump({"service": dict(self._service)}, settings)
         process = server.start("tracker", "run", *data)
         self.internet.callback(process.kill)
         first_json_output(process)
         return process
 
-    def _person_in(self, name: str, network: str) -> Person:
+    def _host_in(self, network: str) -> tuple[Host, dict[str, str]]:
+        """Return a host in a new network, and the environment variables that its programs need."""
         internet, variables = self.internet, {}
         match network:
             case "public":
@@ -135,6 +159,4 @@ class RemoteTeam:
                 variables["HTTPS_PROXY"] = internet.start_proxy(router)
             case _:
                 raise ValueError(f"unknown network: {network}")
-        person = person_on(internet, name, host)
-        person.variables |= variables
-        return person
+        return host, variables

@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 import os
+import shutil
 import signal
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
+from typing import Any
 
 import pytest
 
 import trimaran
 from testkit.cli_users import ROOT, Person, install_startup_code
-from testkit.network.internet import Internet, drop, forward_port, limit_upload
-from testkit.network.remote_team import RemoteTeam, download, share_random_file, transfer
+from testkit.network.internet import Internet, drop, forward_port, ipv6_address, limit_upload
+from testkit.network.remote_team import RemoteTeam, download, person_on, share_random_file, transfer
 from testkit.network.routers import received_from_outside, run_on
 from testkit.processes import Process, wait_until
 
@@ -179,3 +181,79 @@ def test_status_and_netcheck_name_a_black_hole_for_large_packets(internet: Inter
     assert "MTU" in health and "invite" not in health
     checked = ana.run("netcheck")
     assert checked.returncode == 6 and "failed  TLS" in checked.stdout
+
+
+def relay_step(person: Person) -> Any:
+    (check,) = person.answer("netcheck")
+    return next(step for step in check["steps"] if step["name"] == "relay")
+
+
+def paths_of(result: Any) -> list[str]:
+    return [source["path"] for source in result["sources"]]
+
+
+def test_neighbours_connect_directly_in_spite_of_an_advertised_address_and_a_vpn(internet: Internet) -> None:
+    team = RemoteTeam(internet)
+    office, vpn = internet.router(), internet.router(subnet="10.8.0", is_symmetric=True)
+    host = internet.host(office)
+    run_on(vpn, f"ip link add tunnel up master lan type veth peer name tun0 netns {host.name}")
+    run_on(
+        host, "ip link set tun0 up; ip addr add 10.8.0.99/24 dev tun0; ip route replace default via 10.8.0.1"
+    )
+    ana, ben = team.add_on("ana", host), team.add_on("ben", internet.host(office))
+    ana.answer("start", "--advertise", f"{office.address}:7300")  # The router has no hairpin NAT.
+    transfer(ana, ben)
+    assert best_path(ana, ben) == "direct"
+
+
+def test_a_path_that_stalls_after_the_handshake_yields_to_the_relay(internet: Internet) -> None:
+    team = RemoteTeam(internet)
+    router = internet.router()
+    ana, ben = team.add("ana", "public"), team.add_on("ben", internet.host(router))
+    run_on(ana.host, "ip link set eth0 gso_max_segs 1")  # The filter must see real packets.
+    run_on(router, "sysctl -qw net.netfilter.nf_conntrack_acct=1")
+    drop(router, f"ip saddr {ana.host.address} ct bytes gt 65536")
+    assert paths_of(transfer(ana, ben)) == ["relayed"]
+    assert best_path(ana, ben) == "relayed"
+
+
+@pytest.mark.skipif(not shutil.which("haproxy"), reason="haproxy is not installed")
+def test_a_device_serves_through_a_firewall_that_allows_only_tls(internet: Internet) -> None:
+    team = RemoteTeam(internet)
+    router = internet.router()
+    internet.allow_only_tls(router, team.server.host)
+    ana, ben = team.add("ana", "public"), team.add_on("ben", internet.host(router))
+    assert paths_of(transfer(ben, ana)) == ["relayed"]
+    assert relay_step(ben)["is_ok"]
+
+
+def test_a_used_up_relay_quota_is_named_and_leaves_hole_punching(internet: Internet) -> None:
+    team = RemoteTeam(internet, service={"relay_user_bytes_per_day": 1})
+    ana, ben = team.add("ana", "dropping NAT"), team.add("ben", "dropping NAT")
+    assert paths_of(transfer(ana, ben)) == ["punched"]
+    wait_until(lambda: "relay quota" in ana.answer("status")["reachability"], 60, "status names the quota")
+    step = relay_step(ana)
+    assert not step["is_ok"] and "relay quota" in step["hint"]
+
+
+@long
+def test_a_hole_is_punched_over_ipv4_if_the_sharers_ipv6_leads_nowhere(internet: Internet) -> None:
+    team = RemoteTeam(internet)
+    people = []
+    for name in ("ana", "ben"):
+        host = internet.dual_stack_host(router := internet.router())
+        host = internet.set_hosts(
+            host, {"tracker.example": [team.server.host.address, ipv6_address(team.server.host)]}
+        )
+        if name == "ana":
+            drop(router, "meta nfproto ipv6")
+        people.append(team.add_on(name, host, entry="tracker.example:443"))
+    ana, ben = people
+    transfer(ana, ben)
+    assert best_path(ana, ben) == "punched"
+
+
+def test_netcheck_names_the_ip_version_that_a_network_lacks(internet: Internet) -> None:
+    person = person_on(internet, "ana", internet.ipv6_only_host())
+    checked = person.run("netcheck", "--trackers", "11.77.0.99:443")
+    assert checked.returncode == 6 and "only IPv6" in checked.stdout
