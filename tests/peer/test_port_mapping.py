@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from peer.router import nat_pmp
+from peer.router.mapping import Mapping
 from peer.router.port_mapping import PortMapping
-from peer.router.protocols import Mapping, nat_pmp
 
 
 @pytest.mark.parametrize(
@@ -15,16 +16,16 @@ from peer.router.protocols import Mapping, nat_pmp
 async def test_a_private_address_of_the_router_is_not_announced(
     monkeypatch: pytest.MonkeyPatch, host: str, outside: str
 ) -> None:
-    monkeypatch.setattr("peer.router.port_mapping.nat_pmp", lambda *_: Mapping(host, 9, 60))
+    monkeypatch.setattr("peer.router.nat_pmp._request_mapping", lambda *_: Mapping(host, 9, 60))
     told: list[str] = []
     await PortMapping(7300, told.append).renew()
     assert told == [outside]
 
 
-def test_a_mapping_to_port_zero_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_mapping_to_port_zero_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     """An invalid address of this peer would end the DHT and LAN discovery of a send link."""
     responses = iter([[bytes([11, 1, 1, 1])], [0, 60]])
-    monkeypatch.setattr("peer.router.protocols.default_gateway", lambda: "127.0.0.1")
-    monkeypatch.setattr("peer.router.protocols._nat_pmp_request", lambda *_: next(responses))
+    monkeypatch.setattr("peer.router.nat_pmp.default_gateway", lambda: "127.0.0.1")
+    monkeypatch.setattr("peer.router.nat_pmp._exchange", lambda *_: next(responses))
     with pytest.raises(OSError, match="no port"):
-        nat_pmp(7300, 7300, 60)
+        await nat_pmp.request_mapping(7300, 7300, 60)

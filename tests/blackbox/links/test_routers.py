@@ -91,7 +91,6 @@ def test_file_is_transferred_by_hole_punching_and_then_through_a_forwarded_port(
 
 
 def test_send_opens_a_port_by_upnp_and_closes_it(stack: ExitStack, tmp_path: Path) -> None:
-    pytest.importorskip("miniupnpc")
     _, router, ana, ben = two_homes(stack, "upnp", tmp_path)
     (tmp_path / "film").write_bytes(os.urandom(100_000))
     stack.callback((sender := ana.start("send", str(tmp_path / "film"), "--map-port")).kill)

@@ -19,7 +19,7 @@ from peer.embedded_tracker.node import (
 )
 from peer.home.account import tracker_client
 from peer.home.saved_login import save_pending_login
-from peer.router.protocols import Mapping
+from peer.router.mapping import Mapping
 from peer.supervision.supervisor import Supervisor
 from peer.supervision.watchdog import Watchdog
 from testkit.network.ports import free_base_port
@@ -32,14 +32,14 @@ async def test_invites_track_the_external_address_of_the_router(
 ) -> None:
     host = "11.0.0.1"
 
-    def router(port: int, outside_port: int, seconds: int) -> Mapping:
+    async def router(port: int, outside_port: int, seconds: int) -> Mapping:
         if not host:
             raise OSError("it does not answer")
         return Mapping(host, 7000, seconds)
 
     for name, value in {
-        "nat_pmp": router,
-        "upnp": router,
+        "nat_pmp.request_mapping": router,
+        "_request_by_upnp": router,
         "RENEW_SECONDS": 0,
         "RENEW_SECONDS_MIN": 0.05,
     }.items():
