@@ -19,6 +19,7 @@ An embedded tracker (one that the daemon runs inside a user's home) also has:
 
     owner.json      the user who owns the tracker
     outside.txt     the URL that the owner advertises or the router has mapped; empty if the router provided none
+    external        marks that the node has joined under the URL in `outside.txt`, and stays listed under it
     lan-discovery   marks that the node may use multicast DNS
     reached         an empty file whose mtime is the time of the last request from a member
     handover.txt    the signature with which the previous tracker has named this one as its successor
@@ -61,6 +62,7 @@ class DataFolder:
         self.invite_only_marker = path / "invite-only"
         self.owner = path / "owner.json"
         self.external_url_file = path / "outside.txt"
+        self.external_marker = path / "external"
         self.last_contact_file = path / "reached"
         self.device = path / "device.txt"
         self.new_device_marker = path / "new-device"

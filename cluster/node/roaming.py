@@ -45,11 +45,13 @@ CALLS_PER_ROUND_MAX: Final = 64
 def is_roaming(config: NodeConfig) -> bool:
     """Return whether the node is an embedded tracker that advertises an IPv4 address and listens on all.
 
-    A node with a host name or a specific listen address keeps its configured address.
+    A node with a host name or a specific listen address keeps its configured address, unless the name is its external
+    address.
     """
     is_ip_address = re.fullmatch(r"[\d.]+", http_address(config.http).host) is not None
     is_embedded = config.folder.owner.exists()
-    return is_embedded and is_ip_address and config.http_listen.host == "0.0.0.0"  # noqa: S104
+    may_change = is_ip_address or config.folder.external_marker.exists()
+    return is_embedded and may_change and config.http_listen.host == "0.0.0.0"  # noqa: S104
 
 
 @dataclass(eq=False)
@@ -84,9 +86,10 @@ class AddressMonitor:
         """Read the device's addresses and adopt them. Return whether they changed.
 
         There are two results. `service.addresses` gets all URLs, for the status and for the peers. `config`
-        and `node.toml` get only the primary address, which goes into the Raft membership.
+        and `node.toml` get only the primary address, which goes into the Raft membership. That is a local one, unless
+        the node has joined under its external address.
         """
-        config, port = self.config, http_address(self.config.http).port
+        config, port = self.config, self.config.http_listen.port
         nodes = [member.info for member in self._service.consensus.status().nodes]
         others = [http_address(node.http).host for node in nodes if node.node_id != config.node_id]
         try:
@@ -94,19 +97,23 @@ class AddressMonitor:
             hosts = await asyncio.to_thread(local_ip_addresses, others)
             # The URL of the router's port mapping. It is "" or None if there is no mapping.
             external_url = await asyncio.to_thread(config.folder.external_url)
+            is_external = await asyncio.to_thread(config.folder.external_marker.exists)
             self._authority.handover = await asyncio.to_thread(config.folder.handover)
         except OSError as error:
             _log.warning("cannot read this device's addresses: %s", error)
             return False
         urls = [f"https://{host}:{port}" for host in hosts or [LOOPBACK]]
+        # Without a network, keep the last address in the membership, because the address may come back.
+        primary_url = urls[0] if hosts else config.http
+        if is_external and external_url:
+            primary_url = external_url
         urls = list(dict.fromkeys([external_url, *urls])) if external_url else urls
         if urls == self._service.addresses:
             return False
         _log.info("this node is reachable at %s", ", ".join(urls))
-        # Without a network, keep the last address in the membership, because the address may come back.
-        if hosts and hosts[0] != http_address(config.http).host:
-            self.config = config = _at_host(config, hosts[0])
-            await asyncio.to_thread(self._save_host, hosts[0])
+        if primary_url != config.http:
+            self.config = config = _at_url(config, primary_url)
+            await asyncio.to_thread(self._save_url, primary_url)
         # Reissue the certificate for all of the addresses, because browsers and curl check the host name. The
         # extra names stay out of `self.config`, so that old addresses do not accumulate.
         await self._renewal.reconfigure(
@@ -115,10 +122,10 @@ class AddressMonitor:
         self._service.addresses = urls
         return True
 
-    def _save_host(self, host: str) -> None:
-        """Save the new host in `node.toml`, where operator commands read the node's address."""
+    def _save_url(self, url: str) -> None:
+        """Save the new address in `node.toml`, where operator commands read the node's address."""
         try:
-            saved = _at_host(load_config(self.config.data_dir), host)
+            saved = _at_url(load_config(self.config.data_dir), url)
             write_durably(saved.folder.settings, render_node_toml(saved).encode(), mode=0o600)
         except (ConfigError, OSError) as error:
             _log.warning("the new address cannot be saved: %s", error)
@@ -199,6 +206,5 @@ def fair_sample(state: State, peers: list[tuple[str, Peer]]) -> list[tuple[str, 
     return list(islice(in_turns, CALLS_PER_ROUND_MAX))
 
 
-def _at_host(config: NodeConfig, host: str) -> NodeConfig:
-    http = f"https://{host}:{http_address(config.http).port}"
-    return replace(config, http=http, raft=HostPort(host, config.raft.port))
+def _at_url(config: NodeConfig, url: str) -> NodeConfig:
+    return replace(config, http=url, raft=HostPort(http_address(url).host, config.raft.port))

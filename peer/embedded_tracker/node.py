@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 import errno
 import re
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager, nullcontext, suppress
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
@@ -57,6 +57,13 @@ HANDOVER_CHECK_SECONDS = 5.0
 SILENCE = timedelta(minutes=2)  # An online peer contacts its tracker several times a minute.
 
 
+class NodeAddress(NamedTuple):
+    """Where a new tracker is to be reached."""
+
+    port: int | None = None  # The port on which it listens. None picks one.
+    external_url: str = ""  # The URL at which the other nodes reach it, if not at an address of this device.
+
+
 def record_data_folder(home: Path, data_dir: Path) -> None:
     """Record a node's data folder in the home as the default for operator commands. Write errors are ignored."""
     with suppress(OSError):
@@ -79,7 +86,7 @@ def create_tracker(options: HomeOptions, port: int | None) -> HomeOptions:
 
     Without `port` or a configured base port, the first free port from `FIRST_PORT` is used.
     """
-    config = _new_node(options, _node_id("1"), local_ip_addresses(), port)
+    config = _new_node(options, _node_id("1"), local_ip_addresses(), NodeAddress(port))
     create_cluster([config])
     write_durably(saved_ca_path(options.home_folder), config.folder.ca.read_bytes())
     record_data_folder(options.home_folder, config.data_dir)
@@ -89,7 +96,7 @@ def create_tracker(options: HomeOptions, port: int | None) -> HomeOptions:
 async def join_as_tracker(
     options: HomeOptions,
     link: InviteLink,
-    port: int | None,
+    address: NodeAddress,
     user: str | None = None,
     login: Login | None = None,
 ) -> HomeOptions:
@@ -99,7 +106,7 @@ async def join_as_tracker(
     `ConfigError` and `TrackerError`, after which the call can be retried.
     """
     node_id = _node_id(hash_secret(link.secret)[:4])
-    config = _new_node(options, node_id, local_ip_addresses([http_address(link.tracker).host]), port)
+    config = _new_node(options, node_id, local_ip_addresses([http_address(link.tracker).host]), address)
     assert options.ca_file is not None, "the link's pin was compared with it"
     await join_cluster(
         config,
@@ -109,6 +116,8 @@ async def join_as_tracker(
         user=user,
         login=login,
     )
+    if address.external_url:
+        write_durably(config.folder.external_marker, b"")
     record_data_folder(options.home_folder, config.data_dir)
     return options.with_trackers(*options.tracker_urls, tracker_loopback_url(config))
 
@@ -119,11 +128,8 @@ def _node_id(suffix: str) -> str:
     return f"{device or 'node'}-{suffix}"
 
 
-def _new_node(options: HomeOptions, node_id: str, hosts: list[str], port: int | None) -> NodeConfig:
-    """Return the configuration of a new node, which listens on all interfaces and advertises the first host.
-
-    Raises `ConflictError` if `port`, or else the configured base port, is in use.
-    """
+def choose_port(options: HomeOptions, port: int | None) -> int:
+    """Return the HTTP port of a new tracker. Raises `ConflictError` if `port`, or else the base port, is in use."""
     requested = port or options.entries()["base_port"].parse()
     port = free_port(requested or FIRST_PORT, also_above=[RAFT_PORT_OFFSET])
     if requested and requested != port:  # Fail before the port is saved in the home.
@@ -131,12 +137,21 @@ def _new_node(options: HomeOptions, node_id: str, hosts: list[str], port: int | 
             f"The port {requested} or {requested + RAFT_PORT_OFFSET} is in use, and a tracker needs both."
         )
         raise ConflictError(message, code="cannot-listen", hint=f"Choose another one: --base-port {port}")
-    host = hosts[0] if hosts else LOOPBACK
+    return port
+
+
+def _new_node(options: HomeOptions, node_id: str, hosts: list[str], address: NodeAddress) -> NodeConfig:
+    """Return the configuration of a new node, which listens on all interfaces. Raises `ConflictError`.
+
+    It advertises its external URL, or else the first host.
+    """
+    port = choose_port(options, address.port)
+    url = address.external_url or f"https://{hosts[0] if hosts else LOOPBACK}:{port}"
     options.home_folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     flags = {
         "node_id": node_id,
-        "http": f"{host}:{port}",
-        "raft": f"{host}:{port + RAFT_PORT_OFFSET}",
+        "http": url,
+        "raft": join_host_port(host_and_port(url)[0], port + RAFT_PORT_OFFSET),
         "http_listen": f"0.0.0.0:{port}",
         "raft_listen": f"0.0.0.0:{port + RAFT_PORT_OFFSET}",
     }
@@ -288,13 +303,28 @@ class TrackerNetwork(NamedTuple):
     lan_discovery: bool
 
 
+def advertised_url(advertise: Sequence[str], port: int) -> str:
+    """Return the URL of a tracker at the device's first advertised host, or "" if it advertises none."""
+    hosts = [host for host, _ in map(host_and_port, advertise) if not is_loopback(host)]
+    return f"https://{join_host_port(hosts[0], port)}" if hosts else ""
+
+
+def external_url(advertised: str, mapped: str) -> str:
+    """Return a tracker's URL for other networks, from its `advertised_url` and a mapped HOST:PORT. All may be empty."""
+    if not mapped:
+        return advertised
+    if advertised and not is_ip_address(name := host_and_port(advertised)[0]):
+        return (
+            f"https://{name}:{mapped.rpartition(':')[2]}"  # A dynamic DNS name outlasts the router's address.
+        )
+    return f"https://{mapped}"
+
+
 def _write_network_files(home: Path, network: TrackerNetwork) -> None:
-    """Pass the settings on to the node. The device's first advertised host is also the tracker's, with its own port."""
+    """Pass the settings on to the node."""
     config = load_config(tracker_folder(home))
     folder = config.folder
-    hosts = [host for host, _ in map(host_and_port, network.advertise) if not is_loopback(host)]
-    if hosts:
-        url = f"https://{join_host_port(hosts[0], config.http_listen.port)}"
+    if url := advertised_url(network.advertise, config.http_listen.port):
         write_durably(folder.external_url_file, url.encode())
     else:
         folder.external_url_file.unlink(missing_ok=True)
@@ -328,26 +358,25 @@ async def _forwarded_port(home: Path, tasks: Supervisor) -> AsyncIterator[None]:
     advertised = config.folder.external_url() or ""
 
     def note(address: str) -> None:
-        url = (
-            f"https://{address}" if address else advertised
-        )  # An empty file records that there is no mapping.
-        if address and advertised and not is_ip_address(name := host_and_port(advertised)[0]):
-            url = (
-                f"https://{name}:{host_and_port(url)[1]}"  # A dynamic DNS name outlasts the router's address.
-            )
+        url = external_url(advertised, address)  # An empty file records that there is no mapping.
         with suppress(OSError):  # If the disk is full, the next renewal tries again.
             if url != config.folder.external_url():
                 write_durably(config.folder.external_url_file, url.encode())
 
-    mapping = PortMapping(config.http_listen.port, note, "the tracker")
-    await mapping.renew()
-    renewing = tasks.supervise("the tracker's port mapping", mapping.run)
+    mappings = {"the tracker's port mapping": PortMapping(config.http_listen.port, note, "the tracker")}
+    if config.folder.external_marker.exists() and not config.folder.handover():
+        # The tracker from which this one is taking over connects from another network.
+        mappings["the mapping of the Raft port"] = PortMapping(
+            config.raft_listen.port, target="the tracker's Raft port"
+        )
+    await asyncio.gather(*(mapping.renew() for mapping in mappings.values()))
+    renewals = [tasks.supervise(name, mapping.run) for name, mapping in mappings.items()]
     try:
         yield
     finally:
-        renewing.cancel()
+        await cancel_and_wait(*renewals)
         config.folder.external_url_file.unlink(missing_ok=True)
-        await mapping.close()
+        await asyncio.gather(*(mapping.close() for mapping in mappings.values()))
 
 
 async def _wait_for_exit_or_handover(home: Path, cluster: LocalCluster) -> None:

@@ -14,7 +14,7 @@ from pathlib import Path
 from cluster.api.invite_links import hash_secret, new_secret
 from cluster.client.client import TrackerClient
 from cluster.client.link_addresses import new_invite_link
-from peer.embedded_tracker.node import join_as_tracker
+from peer.embedded_tracker.node import NodeAddress, join_as_tracker
 from peer.home.saved_login import load_login
 from peer.home.settings_file import replace_trackers
 from trimaran.settings import HomeOptions
@@ -48,4 +48,4 @@ async def join_with_offer(options: HomeOptions, trackers: TrackerClient) -> None
     """
     home = options.home_folder
     link = (await new_invite_link(trackers, "tracker"))._replace(secret=_secret_file(home).read_text())
-    replace_trackers(await join_as_tracker(options, link, port=None, login=load_login(home)))
+    replace_trackers(await join_as_tracker(options, link, NodeAddress(), login=load_login(home)))

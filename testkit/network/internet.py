@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Final
 
 from testkit.network.delay_line import delay_line
-from testkit.network.routers import run_on
+from testkit.network.routers import port_mapping_service, run_on
 from testkit.network_namespaces import Host, Unavailable
 from testkit.processes import Process, wait_until
 
@@ -30,6 +30,14 @@ table inet wall {{
     chain pass {{ type filter hook forward priority 0; iifname eth0 ct state new ct status & dnat == 0 drop; }}
     chain own {{ type filter hook input priority 0; iifname eth0 meta l4proto tcp ct state new {unexpected}; }}
 }}
+"""
+_MAPPING_RULES: Final = """
+table inet filter {
+    chain miniupnpd {}
+    chain prerouting_miniupnpd {}
+    chain postrouting_miniupnpd {}
+    chain prerouting { type nat hook prerouting priority -101; jump prerouting_miniupnpd; }
+}
 """
 _TLS_FIREWALL: Final = """
 global
@@ -107,6 +115,15 @@ class Internet(ExitStack):
                 nat="fully-random" if is_symmetric else "", unexpected="accept" if resets else "drop"
             ),
         )
+        return router
+
+    def upnp_router(self) -> Host:
+        """Create a NAT router that forwards ports on request, by UPnP only. Raises `Unavailable`."""
+        router = self.router()
+        run_on(router, "nft -f -", _MAPPING_RULES)
+        folder = self.folder / router.name
+        folder.mkdir()
+        self.enter_context(port_mapping_service(router, "upnp", folder))
         return router
 
     def dual_stack_host(self, router: Host) -> Host:

@@ -219,3 +219,19 @@ class JoinNode(Operation[JoinNodeResponse]):
     """Join the cluster with an invite."""
 
     body: JoinBody
+
+
+class CheckNodeAddressesResponse(ApiResponse):
+    reached: list[str]  # The addresses at which the node has read the nonce.
+
+
+@Route("POST", "/v1/cluster/address-checks", Access.INVITE, retry="safe", changes_nothing=True)
+class CheckNodeAddresses(Operation[CheckNodeAddressesResponse]):
+    """Test whether this node can connect to a device that has a tracker invite, which stays valid.
+
+    The node opens a TCP connection to each HOST:PORT, sends nothing, and expects to read the nonce. Since release 1.1.
+    """
+
+    secret: InviteSecret
+    addresses: Annotated[list[Address], Meta(max_length=4)]
+    nonce: Annotated[str, Meta(min_length=32, max_length=32)]

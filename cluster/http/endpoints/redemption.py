@@ -11,6 +11,9 @@ its caller name from `registration_caller`.
 
 from __future__ import annotations
 
+import asyncio
+from itertools import compress
+
 from cluster.api import certificates
 from cluster.api import problems as kinds
 from cluster.api import types as t
@@ -31,6 +34,11 @@ from state_machine.commands import (
 from state_machine.errors import Error, RuleError
 from state_machine.schema.invites import InvitedNode, TrackerGrant
 from trimaran.network.acceptor import unmap_ipv4
+from trimaran.network.addresses import host_and_port
+from trimaran.network.dialing import open_directly, receive_exactly
+from trimaran.network.resolver import resolve_untrusted
+
+ADDRESS_CHECK_SECONDS = 2.5  # This allows for one lost SYN, and ends before the client tries another node.
 
 
 @handler
@@ -95,18 +103,7 @@ async def join_node(service: Service, request: Request, args: t.JoinNode) -> t.J
     await service.barrier()
     # Check the secret first, so that unauthenticated clients cannot cause signing work or Raft log
     # entries.
-    invite = service.state.invites_in_scope(TrackerGrant).get(secret_hash)
-    if invite is None:
-        raise RuleError(Error.INVITE_INVALID)
-    # An invite that a node created is void once that node has been removed. An operator has no node id.
-    issuing_node = invite.issuer.node_id if invite.issuer else None
-    if issuing_node is not None and issuing_node not in service.members():
-        raise RuleError(Error.INVITE_INVALID)
-    # A device sends the secret of its request automatically, so an impostor may have received it.
-    if peer_id := invite.grant.peer_id:
-        peer, login_key = service.state.peers.get(peer_id), new_device(request).login_key
-        if peer is None or not service.state.is_logged_in(peer.user, peer_id, login_key):
-            raise RuleError(Error.INVITE_INVALID)
+    _require_tracker_invite(service, request, secret_hash)
     skeletons = () if body.user is None else checked_skeletons(body.user)
     response = await service.authority.certify_node(body)
     account = None if body.user is None else (body.user, new_device(request))
@@ -125,3 +122,39 @@ async def join_node(service: Service, request: Request, args: t.JoinNode) -> t.J
         )
     )
     return response
+
+
+def _require_tracker_invite(service: Service, request: Request, secret_hash: str) -> None:
+    """Raise `RuleError` unless the caller may use the tracker invite with this hash."""
+    invite = service.state.invites_in_scope(TrackerGrant).get(secret_hash)
+    if invite is None:
+        raise RuleError(Error.INVITE_INVALID)
+    # An invite that a node created is void once that node has been removed. An operator has no node id.
+    issuing_node = invite.issuer.node_id if invite.issuer else None
+    if issuing_node is not None and issuing_node not in service.members():
+        raise RuleError(Error.INVITE_INVALID)
+    # A device sends the secret of its request automatically, so an impostor may have received it.
+    if peer_id := invite.grant.peer_id:
+        peer, login_key = service.state.peers.get(peer_id), new_device(request).login_key
+        if peer is None or not service.state.is_logged_in(peer.user, peer_id, login_key):
+            raise RuleError(Error.INVITE_INVALID)
+
+
+@handler
+async def check_node_addresses(
+    service: Service, request: Request, args: t.CheckNodeAddresses
+) -> t.CheckNodeAddressesResponse:
+    """Connect to addresses that the caller has chosen. A tracker invite grants full control anyway."""
+    await service.barrier()
+    _require_tracker_invite(service, request, hash_secret(args.secret))
+
+    async def is_reached(address: str) -> bool:
+        try:
+            async with asyncio.timeout(ADDRESS_CHECK_SECONDS):
+                with await open_directly(*host_and_port(f"https://{address}"), resolve_untrusted) as opened:
+                    return await receive_exactly(opened, len(args.nonce)) == args.nonce.encode()
+        except (OSError, ValueError):
+            return False
+
+    results = await asyncio.gather(*map(is_reached, args.addresses))
+    return t.CheckNodeAddressesResponse(reached=list(compress(args.addresses, results)))

@@ -22,6 +22,7 @@ from cluster.api.tracker_health import describe_tracker_health
 from cluster.api.types import StatusResponse
 from cluster.client.errors import TrackerError
 from cluster.node.config import load_config
+from peer.embedded_tracker.node import NodeAddress, tracker_loopback_url
 from peer.home.account import signed_in, stored_sign_in, tracker_client
 from peer.home.group_routes import add_group_route, forget_group
 from peer.rpc.admin.accounts import run_tracker_for_sign_in
@@ -49,9 +50,15 @@ async def join(
     tracker_port: Port | None,
     on_note: OnNote,
 ) -> JoinResult:
+    return await join_at(host, link, name, takes_group_name, NodeAddress(tracker_port), on_note)
+
+
+async def join_at(
+    host: Host, link: str, name: str | None, takes_group_name: bool, address: NodeAddress, on_note: OnNote
+) -> JoinResult:
     """Redeem the invite `link`, and start the daemon of the home that redeemed it.
 
-    `name` is the user name for a new account, and `tracker_port` the port for a new tracker. A group in the
+    `name` is the user name for a new account, and `address` is for a new tracker. A group in the
     primary cluster takes over a name that routes to another cluster. If the user may still be in that other
     group, this needs the confirmation `takes_group_name`.
     """
@@ -73,7 +80,7 @@ async def join(
     # A home that has lost its login may contain the only tracker that can redeem the invite.
     if parsed.type == "device" and home == host.home.folder:
         await run_tracker_for_sign_in(host)
-    options, asked = await redeem_invite(options, parsed, name, tracker_port, on_note)
+    options, asked = await redeem_invite(options, parsed, name, address, on_note)
     await call_daemon(options, Client.start)
     if parsed.type == "tracker":
         tracker = await _wait_for_new_tracker(options)
@@ -186,7 +193,7 @@ async def _wait_for_new_tracker(options: HomeOptions) -> NewTracker:
                 while status is None or not status.ready:
                     await asyncio.sleep(POLL_SECONDS)
                     with suppress(TrackerError):
-                        status = await client.status(at=config.http)
+                        status = await client.status(at=tracker_loopback_url(config))
     return NewTracker(
         tracker=config.node_id,
         address=config.http,

@@ -12,21 +12,23 @@ which a repeated command resumes.
 from __future__ import annotations
 
 import shutil
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 from cluster.api import certificates
 from cluster.api.device import device_name
 from cluster.api.invite_links import InviteLink, ca_pin_from_pem
 from cluster.api.logins import new_login
 from cluster.api.types import GroupEntryResponse
+from cluster.client.client import TrackerClient
 from cluster.client.errors import ApiProblem, TrackerError
 from cluster.client.pinned_ca import WrongClusterError, fetch_ca, first_reachable_url
 from cluster.client.tracker_pool import tracker_url
 from cluster.node.errors import ConfigError
-from peer.embedded_tracker.node import join_as_tracker
+from peer.embedded_tracker.node import NodeAddress, join_as_tracker
 from peer.errors import translate_tracker_error
 from peer.home.account import signed_in, tracker_client
 from peer.home.home import KEY_FILE, check_home_owner
@@ -56,23 +58,16 @@ async def refresh_ca(options: HomeOptions) -> None:
 
 
 async def redeem_invite(
-    options: HomeOptions, link: InviteLink, name: str | None, port: int | None, on_note: OnNote
+    options: HomeOptions, link: InviteLink, name: str | None, address: NodeAddress, on_note: OnNote
 ) -> tuple[HomeOptions, bool]:
     """Redeem an invite, with a new account if the home has none, and leave the home logged in.
 
-    `name` is the name of a new account, and `port` that of a new tracker. Returns the options with the invite's
+    `name` is the name of a new account, and `address` that of a new tracker. Returns the options with the invite's
     cluster, and whether the join awaits an admin's approval. Raises `TrimaranError`, `TrackerError` and
     `ConfigError`.
     """
     home = options.home_folder
-    if options.tracker_urls and options.ca_file is None and saved_login(home) is None:
-        # The recipient knows better addresses than the invite, whose pin still identifies the cluster.
-        first, *others = map(tracker_url, options.tracker_urls)
-        link, options = (
-            link._replace(tracker=first, other_trackers=tuple(others)),
-            replace(options, trackers=""),
-        )
-    link = link._replace(tracker=await first_reachable_url(link))
+    options, link = await _choose_tracker(options, link)
     with _staging_folder(home / f"joining-{link.pin}") as staging:
         candidate = await _with_cluster_of(options, link, staging)
         # `account` is set if the home must log in with it afterwards.
@@ -83,11 +78,11 @@ async def redeem_invite(
                 candidate = options
         elif load_sign_in(home) is None:  # A group or tracker invite, in a home without a login.
             candidate, account, asked = await _redeem_signed_out(
-                options, candidate, link, name, port, staging, on_note
+                options, candidate, link, name, address, staging, on_note
             )
             _move_into_home(home, staging, account)
         elif link.type == "tracker":
-            candidate = await join_as_tracker(candidate, link, port)
+            candidate = await join_as_tracker(candidate, link, address)
         else:
             answer = await _join_group(candidate, link)
             candidate = _drop_address_if_void(options, candidate, answer, on_note)
@@ -99,6 +94,28 @@ async def redeem_invite(
     if account is not None:
         await call_daemon(options, lambda client: client.account._sign_in(account.user, None))
     return options, asked
+
+
+@asynccontextmanager
+async def inviter_client(options: HomeOptions, link: InviteLink) -> AsyncIterator[TrackerClient]:
+    """Yield a client of the invite's cluster, and save nothing in the home. Raises `TrimaranError` and `TrackerError`."""
+    options, link = await _choose_tracker(options, link)
+    with TemporaryDirectory() as staging:
+        candidate = await _with_cluster_of(options, link, Path(staging))
+        async with TrackerClient([link.tracker], ca=candidate.ca_file) as client:
+            yield client
+
+
+async def _choose_tracker(options: HomeOptions, link: InviteLink) -> tuple[HomeOptions, InviteLink]:
+    """Return the link with an address that responds, and the options without any addresses that were meant for it."""
+    if options.tracker_urls and options.ca_file is None and saved_login(options.home_folder) is None:
+        # The recipient knows better addresses than the invite, whose pin still identifies the cluster.
+        first, *others = map(tracker_url, options.tracker_urls)
+        link, options = (
+            link._replace(tracker=first, other_trackers=tuple(others)),
+            replace(options, trackers=""),
+        )
+    return options, link._replace(tracker=await first_reachable_url(link))
 
 
 @contextmanager
@@ -241,7 +258,7 @@ async def _redeem_signed_out(
     options: HomeOptions,
     link: InviteLink,
     name: str | None,
-    port: int | None,
+    address: NodeAddress,
     staging: Path,
     on_note: OnNote,
 ) -> tuple[HomeOptions, SavedLogin, bool]:
@@ -257,7 +274,7 @@ async def _redeem_signed_out(
     account = saved_login(staging) or saved_login(home)
     if account is not None and await _can_log_in(options, account):
         if link.type == "tracker":
-            return await join_as_tracker(options, link, port), account, False
+            return await join_as_tracker(options, link, address), account, False
         async with tracker_client(options) as client:
             trackers = client.with_login(account.login)
             own_groups = (await trackers.list_own_groups()).groups
@@ -273,7 +290,7 @@ async def _redeem_signed_out(
         check_home_owner(home, options.tracker_urls, link.subject)
         # This must come first, because adding the node consumes the invite.
         account = await _redeem_device_invite(options, link, staging)
-        return await join_as_tracker(options, link, port), account, False
+        return await join_as_tracker(options, link, address), account, False
 
     # Case 3: register a new account and redeem the invite in one request. The login key is staged first, so
     # that case 1 finds it if the response is lost.
@@ -283,7 +300,7 @@ async def _redeem_signed_out(
     account = _stage_login(home, staging, name)
     try:
         if link.type == "tracker":
-            return await join_as_tracker(options, link, port, account.user, account.login), account, False
+            return await join_as_tracker(options, link, address, account.user, account.login), account, False
         async with tracker_client(options) as client:
             answer = await client.with_login(account.login).register_with_invite(
                 link.subject, link.secret, name

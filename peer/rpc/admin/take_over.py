@@ -1,6 +1,7 @@
 """The RPC handler that moves a cluster's only tracker to this device.
 
-1. This device joins with a tracker invite, and Raft replicates the state to it.
+1. This device finds an address at which the old node can reach it, and joins with a tracker invite. Raft replicates
+   the state to it.
 2. The old node signs the new node's key (the *handover*), which convinces the members who are offline now.
 3. The new node removes the old one, whose daemon then stops it.
 
@@ -19,12 +20,14 @@ from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError, Unavailable
 from cluster.node.config import NodeConfig, load_config
 from cluster.node.data_folder import ClusterIdentity
+from peer.embedded_tracker.address_check import find_reachable_address
 from peer.embedded_tracker.node import tracker_loopback_url
 from peer.embedded_tracker.operator import home_operator
+from peer.errors import translated_errors
 from peer.home.home import load_cluster
 from peer.rpc.admin.daemon import TRACKER_SECONDS_MAX
-from peer.rpc.admin.join import join
-from peer.rpc.admin.redemption import matches_ca_pin
+from peer.rpc.admin.join import join_at
+from peer.rpc.admin.redemption import inviter_client, matches_ca_pin
 from peer.rpc.host import Host, Port, call_daemon, handles
 from trimaran.client import Client
 from trimaran.errors import ConflictError, UnavailableError, usage_error
@@ -47,8 +50,13 @@ async def take_over(host: Host, link: str, tracker_port: Port | None, on_note: O
     if has_tracker(home):
         await call_daemon(host.options, Client.start)
     else:
+        on_note("Checking that the old tracker can connect to this device.")
+        parsed = parse_invite_link(link)
+        with translated_errors():
+            async with inviter_client(host.options, parsed) as inviter:
+                address = await find_reachable_address(host.options, inviter, parsed.secret, tracker_port)
         on_note("Adding a tracker on this device.")
-        await join(host, link, None, False, tracker_port, on_note)
+        await join_at(host, link, None, False, address, on_note)
     config = load_config(tracker_folder(home))
     status = await _wait_until_voter(config)
     others = [node for node in status.nodes if node.id != config.node_id]

@@ -15,6 +15,7 @@ from cluster.api.invite_links import new_secret, parse_invite_link
 from cluster.api.types import JoinBody
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError, UnknownOutcome
+from peer.embedded_tracker.node import NodeAddress
 from peer.rpc.admin.redemption import redeem_invite
 from testkit.cli_users import UNUSED_HOME_FILES, Person
 from trimaran.settings import load_home_options
@@ -77,9 +78,11 @@ async def test_member_saves_a_new_tracker_address_only_from_a_valid_invite(ben: 
     moved = parse_invite_link(link)._replace(
         tracker=re.sub(r"//[^:]+", "//localhost", parse_invite_link(link).tracker)
     )
-    assert (await redeem_invite(common, moved._replace(secret=new_secret()), None, None, print))[0] == common
+    assert (await redeem_invite(common, moved._replace(secret=new_secret()), None, NodeAddress(), print))[
+        0
+    ] == common
     assert settings.read_text() == before
-    await redeem_invite(common, moved, None, None, print)
+    await redeem_invite(common, moved, None, NodeAddress(), print)
     assert moved.tracker in settings.read_text()
 
 
@@ -137,9 +140,9 @@ async def test_invite_can_be_retried_after_a_lost_response(
     with monkeypatch.context() as patch:
         patch.setattr(TrackerClient, call, lose_response)
         with pytest.raises(UnknownOutcome):
-            await redeem_invite(common, sent, name, None, print)
+            await redeem_invite(common, sent, name, NodeAddress(), print)
     assert not (tmp_path / "config.toml").exists()
-    _, asked = await redeem_invite(common, sent, name, None, print)
+    _, asked = await redeem_invite(common, sent, name, NodeAddress(), print)
     assert asked == ("--ask" in words)
     assert (tmp_path / "login.json").exists()
     assert not list(tmp_path.glob("joining-*"))

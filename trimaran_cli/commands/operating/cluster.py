@@ -442,7 +442,8 @@ def take_over(link: str = "", /, *, base_port: BasePort = 0, common: CommonOptio
     Run it on a device that stays on, with an invite from `trimaran invite create --tracker`. This device joins, receives
     the state, and removes the old tracker. If it is interrupted, run it again.
 
-    The two devices must be able to connect to each other until it ends. If the old one is behind NAT, log in from there
+    The two devices must be able to connect to each other until it ends, which is checked first. If this one is behind
+    NAT, set `advertise` or `map_port` with `trimaran config`. If the old one has no open port, log in from there
     with `ssh -R 7999:localhost:7000`, and add `--trackers localhost:7999`.
 
     For example:
