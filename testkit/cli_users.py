@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import os
 import pty
+import shlex
 import subprocess
 import sys
 import sysconfig
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -111,3 +113,22 @@ def first_json_output(command: Process) -> Any:
     document = orjson.loads(documents()[0])
     assert "error" not in document, document
     return document
+
+
+def run_as_job(line: str, environment: Mapping[str, str], directory: Path) -> str:
+    """Run a command line as if it were typed into a shell, and return its output. It must succeed."""
+    controller, terminal = pty.openpty()
+    variables = {name: value for name, value in environment.items() if name != "CI"}
+    # Opening the terminal makes it the controlling one. With `set -m`, each command then is its foreground job.
+    script = f"exec <>{os.ttyname(terminal)} >&0 2>&0; exec bash -mc {shlex.quote(f'{line}; exit')}"
+    with subprocess.Popen(
+        ["bash", "-c", script], env=variables, cwd=directory, start_new_session=True, pass_fds=[terminal]
+    ) as shell:
+        os.close(terminal)
+        written = b""
+        with suppress(OSError):  # Reading fails once the last process has closed the terminal.
+            while part := os.read(controller, 65536):
+                written += part
+    os.close(controller)
+    assert shell.returncode == 0, f"{line}: exit {shell.returncode}\n{written.decode()}"
+    return written.decode()

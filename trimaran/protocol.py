@@ -27,6 +27,7 @@ from trimaran import version
 from trimaran.errors import ConflictError, ErrorDocument, Exit, TrimaranError, UnfinishedError
 
 # Asks an on-demand daemon to exit; with the argument `if_idle`, only if it is idle. The result says whether it does.
+# With the argument `lingers` too, the daemon ends its session, but its process waits for the next command.
 EXIT: Final = "exit"
 LENGTH: Final = struct.Struct(">I")
 MESSAGE_BYTES_MAX: Final = 256 << 20
@@ -38,6 +39,7 @@ class Call(Struct, frozen=True):
     arguments: dict[str, Any]
     build: str
     options: Any = None  # The caller's `HomeOptions`. They are decoded only if the call is served.
+    environment: str = ""  # The caller's `environment_digest`.
 
 
 class Accepted(Struct, frozen=True, tag="accepted"):

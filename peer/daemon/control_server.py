@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 import socket
 from collections.abc import Callable
 from pathlib import Path
@@ -53,15 +54,19 @@ RESPONSE_SECONDS_MAX: Final = 0.2  # How long a stopping server waits for runnin
 class ControlServer:
     """Dispatches calls to the handlers of `host`. For the event loop only.
 
-    `on_exit_request(if_idle)` handles `EXIT`, and returns whether the daemon will exit.
+    `on_exit_request` handles `EXIT`, and returns whether the daemon will exit. A call for which `accepts` returns False
+    gets no response, so its client tries again.
     """
 
-    def __init__(self, host: Host, on_exit_request: Callable[[bool], bool]) -> None:
+    def __init__(
+        self, host: Host, *, on_exit_request: Callable[[Call], bool], accepts: Callable[[Call], bool]
+    ) -> None:
         self._host = host
+        self._accepts = accepts
         self._on_exit_request = on_exit_request
         # The id is read now, because an upgrade may replace the files while this process runs.
         self._build = build_id()
-        self._listening: tuple[asyncio.Server, Path] | None = None
+        self._listening: tuple[asyncio.Server, Path, os.stat_result] | None = None
         self._is_stopped = False
         self.calls = TaskSet()  # The running calls.
         self.count = 0  # The number of calls received so far.
@@ -74,6 +79,7 @@ class ControlServer:
             self._listening = (
                 await asyncio.start_server(self._serve, sock=listener, backlog=BACKLOG),
                 path,
+                path.stat(),
             )
         except BaseException:
             listener.close()
@@ -83,9 +89,12 @@ class ControlServer:
         """Accept no more calls. Their clients retry, and reach the next daemon."""
         self._is_stopped = True
         if self._listening is not None:
-            (server, path), self._listening = self._listening, None
+            (server, path, bound), self._listening = self._listening, None
+            # If the home was deleted and created again, the path belongs to another daemon.
+            with contextlib.suppress(FileNotFoundError):
+                if os.path.samestat(path.stat(), bound):
+                    path.unlink()
             server.close()
-            path.unlink(missing_ok=True)
 
     async def stop(self) -> None:
         """Stop accepting calls, and cancel the running ones. Their clients get the error `peer-stopped`."""
@@ -103,7 +112,9 @@ class ControlServer:
                 if_idle = call.arguments["if_idle"]
                 # Without `if_idle`, the client wants to run its own daemon instead.
                 may_exit = if_idle or not is_later(self._build, call.build)
-                writer.write(encode_message(Result(may_exit and self._on_exit_request(if_idle))))
+                writer.write(encode_message(Result(may_exit and self._on_exit_request(call))))
+                return
+            if not self._accepts(call):
                 return
             has_reported = asyncio.Event()  # Set whenever the call sends an event or data.
             handling = self.calls.start(self._handle(call, writer, has_reported))

@@ -19,13 +19,14 @@ from typing import NoReturn
 import msgspec
 
 from peer.daemon.control_server import failure_message
-from peer.daemon.lifecycle import running_daemon
+from peer.daemon.lifecycle import Linger, running_daemon
 from peer.daemon.log import log_to_home
-from peer.home.home import HomeInUseError
+from peer.home.home import Home, HomeInUseError
 from peer.rpc.errors import user_error
+from peer.supervision.jobs import unfinished_jobs
 from trimaran.network import event_loop
 from trimaran.protocol import Failure, Result
-from trimaran.settings import HomeOptions
+from trimaran.settings import HomeOptions, load_home_options
 from trimaran.system import processes
 
 _UNTIL_EXIT = ExitStack()
@@ -46,14 +47,28 @@ async def _run(options: HomeOptions) -> None:
     # The handlers stay until the process exits, because the event loop's own shutdown must not be interrupted either.
     _UNTIL_EXIT.enter_context(processes.call_on_stop_request(asyncio.get_running_loop(), cancel_once))
     try:
-        async with running_daemon(options, is_on_demand=True) as daemon:
-            _report(Result(None))
-            await daemon.wait_for_exit()
+        await _run_daemons(options, task)
     except HomeInUseError:  # Another daemon won the race, and will serve the client.
         _report(Result(None))
     except Exception as error:
         _report(failure_message(user_error(error, options.home_folder)))
         traceback.print_exc()
+
+
+async def _run_daemons(options: HomeOptions, task: asyncio.Task[object]) -> None:
+    """Run a daemon, and then its successors while the process lingers. A signal cancels `task`."""
+    linger, home = Linger(), Home(options.home_folder)
+    home.lock()  # The lock is also held between two daemons, so that `stop` always finds the process.
+    try:
+        while True:
+            async with running_daemon(options, is_on_demand=True, linger=linger, home=home) as daemon:
+                _report(Result(None))
+                await daemon.wait_for_exit()
+            if not linger.is_active or task.cancelling() or unfinished_jobs():
+                return
+            options = load_home_options(home.folder)  # The flags of the previous command no longer apply.
+    finally:
+        home.unlock()
 
 
 def _report(outcome: Result | Failure) -> None:

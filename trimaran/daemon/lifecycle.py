@@ -5,7 +5,7 @@ from __future__ import annotations
 import subprocess
 import threading
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 from typing import BinaryIO, Final
@@ -147,10 +147,10 @@ def stop_daemon(home: Path, on_wait: OnNote = lambda _: None) -> bool:
     return pid is not None
 
 
-def wait_for_exit(pid: int) -> None:
-    """Wait for a daemon that is shutting down. Kill it after `STOP_SECONDS_MAX`."""
+def wait_for_exit(pid: int, *, is_lingering: Callable[[], bool] = lambda: False) -> None:
+    """Wait until a daemon that is shutting down has exited or lingers. Kill it after `STOP_SECONDS_MAX`."""
     deadline = time.monotonic() + STOP_SECONDS_MAX
-    while processes.is_running(pid):
+    while processes.is_running(pid) and not is_lingering():
         if time.monotonic() >= deadline:
             processes.kill(pid)
         time.sleep(POLL_SECONDS)

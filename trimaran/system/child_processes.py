@@ -7,16 +7,20 @@ passed to a child must therefore be absolute.
 
 from __future__ import annotations
 
+import hashlib
 import os
 import site
 import subprocess
 import sys
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import BinaryIO, Final, TypedDict
 
 # The intermediate process of `detaching`. A fork without exec would be unsafe with Apple's frameworks.
 _SPAWN_AND_EXIT: Final = "import os, sys; os.posix_spawn(sys.argv[1], sys.argv[1:], os.environ)"
+# A shell changes these variables between two commands, and no child depends on them.
+_SHELL_VARIABLES: Final = frozenset({"_", "OLDPWD", "PWD", "SHLVL"})
 
 
 class ChildOptions(TypedDict):
@@ -53,6 +57,21 @@ def child_options(environment: Mapping[str, str] | None = None) -> ChildOptions:
         absolute = [entry for entry in python_path.split(os.pathsep) if entry.startswith("/")]
         variables["PYTHONPATH"] = os.pathsep.join(dict.fromkeys([*installed, package_root, *absolute]))
     return ChildOptions(cwd="/", env=variables, start_new_session=True)
+
+
+def environment_digest() -> str:
+    """Return a hash of the interpreter, groups, umask and variables that a child of this process would get."""
+    variables = sorted(item for item in child_options()["env"].items() if item[0] not in _SHELL_VARIABLES)
+    inherited = (sys.executable, os.getegid(), sorted(os.getgroups()), _umask(), variables)
+    return hashlib.sha256(ascii(inherited).encode()).hexdigest()
+
+
+def _umask() -> str:
+    """Return the umask as text, or "" if it is unknown. `os.umask` would briefly change it for all threads."""
+    with suppress(OSError):
+        status = Path("/proc/self/status").read_bytes()
+        return status.partition(b"\nUmask:")[2].partition(b"\n")[0].decode()
+    return ""
 
 
 def detaching(command: Sequence[str]) -> list[str]:

@@ -129,6 +129,17 @@ def call_at_end_of_stdin(loop: _EventLoop, stop: Callable[[], object]) -> Iterat
         loop.remove_reader(descriptor)
 
 
+def is_typed_at_terminal() -> bool:
+    """Return whether this process leads the foreground job of its terminal.
+
+    An interactive shell makes each command line a job. The commands of a script belong to the script's job.
+    """
+    try:
+        return os.tcgetpgrp(2) == os.getpid()
+    except OSError:  # Standard error is not the controlling terminal.
+        return False
+
+
 def replace_process(arguments: Sequence[str], environment: Mapping[str, str]) -> NoReturn:
     """Run this Python interpreter again, instead of the current program. Only the standard streams stay open."""
     os.execve(sys.executable, list(arguments), environment)  # noqa: S606 - this process's own interpreter

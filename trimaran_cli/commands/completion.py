@@ -16,6 +16,7 @@ from cyclopts.completion.detect import ShellDetectionError, detect_shell
 
 from trimaran.daemon.connection import has_daemon
 from trimaran.errors import usage_error
+from trimaran_cli.client import release_daemons
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 
 Program = Annotated[App, Parameter(parse=False)]
@@ -119,6 +120,7 @@ def names(command: str, previous: str, typed: str = "", /, *, common: CommonOpti
     matches = [name for name in found if name.startswith(typed) and name.isprintable() and name[0] != "-"]
     for name in matches[:NAMES_MAX]:
         print(name)
+    release_daemons(is_interactive=True)
 
 
 def _current_shell() -> Literal["bash", "zsh", "fish", "powershell"]:

@@ -10,7 +10,6 @@ import msgspec
 from cyclopts import Parameter
 
 from trimaran.client import own_umask
-from trimaran.daemon.connection import ask_to_exit
 from trimaran.errors import Exit, TrimaranError, usage_error
 from trimaran.formatting import format_count, format_duration, format_names, format_rate, format_size
 from trimaran.hints import command_line
@@ -24,7 +23,7 @@ from trimaran.values import (
     parse_rate,
     strip_scheme,
 )
-from trimaran_cli.client import CommandClient
+from trimaran_cli.client import CommandClient, release_daemon
 from trimaran_cli.commands.common.arguments import DownloadLimit, LocalPath, Patterns, check_name
 from trimaran_cli.commands.common.discovery import NO_DISCOVERY_OPTIONS, DiscoveryOptions
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
@@ -143,7 +142,7 @@ def get(
         if not seed and exit_code == Exit.DONE:
             # An idle daemon would be asked to exit after this command anyway. A busy one stays, and seeds.
             homes = {client.home_for_group(name.partition("/")[0]) for name in selected}
-            if any(ask_to_exit(home, if_idle=True) for home in homes):
+            if any(release_daemon(home) for home in homes):
                 out.note(
                     f"This device is not seeding. To let others download from it: {command_line('start')}"
                 )
