@@ -30,6 +30,7 @@ os.environ["SSL_CERT_FILE"] = os.devnull
 os.environ["TRIMARAN_LAN_DISCOVERY"] = "false"
 # The daemons of tests must not notify the developer's desktop.
 os.environ.pop("DBUS_SESSION_BUS_ADDRESS", None)
+os.environ.pop("INVOCATION_ID", None)
 
 # Trackers and daemons raise the garbage collector's threshold too. The default of 700 doubles the time of some tests.
 gc.set_threshold(20_000)

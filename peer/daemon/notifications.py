@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import html
 import importlib
+import os
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
@@ -89,7 +90,9 @@ class Notifications:
         self._first_seen: dict[tuple[str, ...], float] = {}
         self._shown: dict[tuple[str, ...], float] = {}  # When each notice that was shown was last seen.
         self._quiet_until = 0.0
-        self._failures = 0
+        self._session: dict[str, str] = {}  # The desktop's variables at the latest attempt to notify.
+        self._failures = 0  # Consecutive failed attempts in that session.
+        self._retry_at = 0.0
         self._requests: list[Notice] = []
         self._requests_due_at = 0.0
 
@@ -129,12 +132,27 @@ class Notifications:
         # Waiting one round lets the rest of a burst arrive.
         if now < self._quiet_until or all(self._first_seen[notice.key] == now for notice in new):
             return
+        self._quiet_until = now + quiet_seconds
+        await self._follow_session()
+        if now < self._retry_at:
+            return
         if await self._show(new):
             self._shown |= {notice.key: now for notice in new}
             self._failures = 0
         else:  # The desktop may still be starting. An SSH session has a bus, but never a notification service.
             self._failures = min(self._failures + 1, DOUBLINGS_MAX)
-        self._quiet_until = now + quiet_seconds * 2**self._failures
+            self._retry_at = now + quiet_seconds * 2**self._failures
+
+    async def _follow_session(self) -> None:
+        """If the user has logged in to a desktop since the last attempt, connect to it and end the backoff."""
+        session = await asyncio.to_thread(desktop.session_variables)
+        if session == self._session:
+            return
+        self._session, self._failures, self._retry_at = session, 0, 0.0
+        bus = session.get(desktop.BUS_VARIABLE)
+        if bus and bus != os.environ.get(desktop.BUS_VARIABLE):
+            os.environ[desktop.BUS_VARIABLE] = bus  # The library has no parameter for the address.
+            self._notifier = None
 
     async def _read_requests(self) -> list[Notice]:
         found = [

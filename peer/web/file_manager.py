@@ -16,7 +16,7 @@ from msgspec import Struct
 
 from trimaran.errors import NotFoundError
 from trimaran.system import desktop
-from trimaran.system.child_processes import child_options
+from trimaran.system.child_processes import ChildOptions, child_options
 
 COMMAND_SECONDS_MAX: Final = 5
 
@@ -42,21 +42,23 @@ def reveal(folder: Path, path: str) -> Shown:
     """
     if not is_below(folder, path):
         raise not_on_device_error()
+    options = child_options(desktop.session_variables())
     commands = desktop.reveal_commands(folder, folder / path, COMMAND_SECONDS_MAX - 1)
-    return Shown(str(folder / path), any(map(_succeeds, commands)))
+    is_shown = desktop.has_screen(options["env"]) and any(_succeeds(command, options) for command in commands)
+    return Shown(str(folder / path), is_shown)
 
 
 def open_url(url: str) -> None:
     """Open an address of the web UI in the user's browser. Blocks."""
-    _succeeds(desktop.open_url_command(url))
+    _succeeds(desktop.open_url_command(url), child_options(desktop.session_variables()))
 
 
 def not_on_device_error() -> NotFoundError:
     return NotFoundError("This file is not on this device, or is a symbolic link.", code="not-here")
 
 
-def _succeeds(command: list[str]) -> bool:
-    options, devnull = child_options(), subprocess.DEVNULL
+def _succeeds(command: list[str], options: ChildOptions) -> bool:
+    devnull = subprocess.DEVNULL
     try:
         child = subprocess.Popen(command, stdin=devnull, stdout=devnull, stderr=devnull, **options)  # noqa: S603
         return child.wait(COMMAND_SECONDS_MAX) == 0

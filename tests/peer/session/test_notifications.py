@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from peer.web.file_manager import reveal
 from testkit.files import write
 from testkit.peers.devices import Device, Devices, fast
 from testkit.trackers.in_memory import unreachable
@@ -168,3 +169,37 @@ async def test_stuck_sync_is_reported_once_the_desktop_is_ready(
     await until(lambda: "Notification failed" in caplog.text)
     await desktop.bus.request_name(SERVICE)
     await desktop.until_shown("site is not in sync")
+
+
+async def test_a_service_that_starts_before_the_desktop_finds_it(
+    desktop: Desktop,
+    devices: Devices,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    exported, opened, bus = tmp_path / "exported", tmp_path / "opened", os.environ["DBUS_SESSION_BUS_ADDRESS"]
+    exported.write_text("EDITOR=$'vi -n'\n")
+    scripts = {
+        "systemctl": f'[ "$*" = "--user show-environment" ] && cat {exported}',
+        "xdg-open": f'echo "$WAYLAND_DISPLAY $1" >> {opened}',
+        "dbus-send": "false",
+    }
+    for name, script in scripts.items():
+        (write(tmp_path / "bin", **{name: f"#!/bin/sh\n{script}\n"}) / name).chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path / "bin"), prepend=os.pathsep)
+    monkeypatch.setenv("INVOCATION_ID", "1")
+    monkeypatch.setenv("XDG_RUNTIME_DIR", str(tmp_path))
+    for name in ("DISPLAY", "WAYLAND_DISPLAY", "DBUS_SESSION_BUS_ADDRESS"):
+        monkeypatch.delenv(name, raising=False)
+    await devices.add("ana", timings=fast(notice_seconds=0.05))
+    await ask_to_join(devices, "ben")
+    await until(lambda: "Notification failed" in caplog.text)
+    assert not reveal(tmp_path, "exported").is_shown
+
+    exported.write_text(f"WAYLAND_DISPLAY=wayland-7\nDBUS_SESSION_BUS_ADDRESS={bus}\n")
+    assert reveal(tmp_path, "exported").is_shown
+    await desktop.until_shown("ben asks to join boats.")
+    await desktop.click()
+    await until(lambda: opened.read_text().endswith("/group/boats/people\n"))
+    assert [line.split()[0] for line in opened.read_text().splitlines()] == ["wayland-7"] * 2
