@@ -1,8 +1,8 @@
 """Autostart of the daemon at login, with a systemd user unit or, on macOS, a launchd agent; and the
 desktop launcher that opens the web UI.
 
-`trimaran start --at-login` writes the service file, and `trimaran stop` removes it. Both service managers discover
-the file at the next login, so this module never runs `systemctl` or `launchctl`.
+`trimaran start --at-login` writes the service file, `trimaran stop` removes it, and the next `start` restores it. Both
+service managers discover the file at the next login, so this module never runs `systemctl` or `launchctl`.
 """
 
 from __future__ import annotations
@@ -21,6 +21,8 @@ from pathlib import Path
 # installed modules.
 _PROGRAM = ("-E", "-P", "-m", "trimaran")
 _ARGUMENTS = (*_PROGRAM, "start", "--foreground")
+# A marker in the home, which exists from `suspend_autostart` until the service is enabled or disabled.
+SUSPENDED_MARKER = "autostart-suspended"
 _PROXY_VARIABLES = ("HTTPS_PROXY", "ALL_PROXY", "NO_PROXY")
 _UNIT = """\
 [Unit]
@@ -57,6 +59,7 @@ def enable_autostart(home: Path) -> Path:
     variables |= {name: value for name, value in os.environ.items() if name.upper() in _PROXY_VARIABLES}
     file.unlink(missing_ok=True)
     file.touch(mode=0o600)
+    (home / SUSPENDED_MARKER).unlink(missing_ok=True)
     if sys.platform == "darwin":
         agent = {
             "Label": file.stem,
@@ -86,6 +89,19 @@ def disable_autostart(home: Path) -> None:
     file = _service_file(home)
     _enable_link(file).unlink(missing_ok=True)
     file.unlink(missing_ok=True)
+    (home / SUSPENDED_MARKER).unlink(missing_ok=True)
+
+
+def suspend_autostart(home: Path) -> None:
+    """Remove the service of this home, if it is installed, and record that it is to be restored."""
+    if has_autostart(home):
+        disable_autostart(home)
+        with suppress(OSError):  # `stop` must work on a full disk, and after the home was deleted.
+            (home / SUSPENDED_MARKER).touch()
+
+
+def is_autostart_suspended(home: Path) -> bool:
+    return (home / SUSPENDED_MARKER).exists()
 
 
 def has_autostart(home: Path) -> bool:

@@ -151,17 +151,23 @@ def _started_lines(report: StartResult, router_log: Path | None) -> list[str]:
 def stop(*, common: CommonOptions = DEFAULTS) -> None:
     """Stop the daemon, and the tracker of this home if it has one.
 
-    It does not start at the next login either. Sharing and syncing resume with `trimaran start`, or with the next command
-    that transfers files.
+    This also removes the login service, until the next `trimaran start`. Sharing and syncing resume with that command, or
+    with the next one that transfers files.
 
     For example:
 
         trimaran stop
     """
+    had_login_service = has_autostart(common.home_folder)
     was_running = common.client.stop()
     if was_running:
         stopped = "the daemon and its tracker" if has_tracker(common.home_folder) else "the daemon"
         message = f"Stopped {stopped}. To start again: {command_line('start')}"
     else:
         message = "The daemon is not running."
-    common.output.result({"stopped": was_running}, message)
+    lines = [message]
+    if had_login_service:
+        lines.append(
+            "Removed the login service, so the daemon does not start at login. The next start restores it."
+        )
+    common.output.result({"stopped": was_running}, lines)

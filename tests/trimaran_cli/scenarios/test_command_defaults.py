@@ -46,6 +46,13 @@ def test_several_paths_go_to_the_only_group(
     assert "start --at-login" not in said
     assert str(next(tmp_path.glob("systemd/user/*.service"))) in said
     assert "loginctl enable-linger" in said
+    (service,) = tmp_path.glob("systemd/user/*.service")
+    assert "Removed the login service" in ben.run("stop").stdout
+    assert "login service" not in ben.run("stop").stdout and not service.exists()
+    assert ben.answer("start")["login_file"] == str(service) and service.exists()
+    service.unlink()  # The user no longer wants it.
+    ben.answer("stop")
+    assert ben.answer("start")["login_file"] is None and not service.exists()
 
     ana.answer("group", "create", "choir")
     assert ana.rejection("share", str(a)) == (2, "You are in several groups: choir, crew.")
