@@ -30,6 +30,7 @@ from cluster.node.config import certificate_hosts, host_port, http_url
 from cluster.node.data_folder import DataFolder
 from cluster.node.errors import ConfigError
 from cluster.service.authority import AuthorityError, Operator
+from cluster.service.periodic_tasks import sleep_coalesced
 from cluster.service.problems import ProblemError
 from state_machine.commands import RevokeInvite
 from state_machine.schema.invites import InvitedNode, TrackerGrant
@@ -195,7 +196,7 @@ class NodeAdmission:
     async def run_admission_loop(self) -> None:
         """Poll for nodes to admit until cancelled."""
         while True:
-            await asyncio.sleep(RETRY_SECONDS)
+            await sleep_coalesced(RETRY_SECONDS)
             try:
                 if self._consensus.is_leader():
                     await self.admit()

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
 from cluster.consensus import Consensus
 from cluster.node.config import NodeConfig
+from cluster.service.periodic_tasks import sleep_coalesced
 from trimaran.network.lan import answer_queries, find_nodes
 from trimaran.network.own_addresses import local_ip_addresses
 from trimaran.tasks import cancel_and_wait
@@ -28,13 +29,19 @@ class LanDiscovery:
         [], list[str]
     ]  # Returns the key fingerprints under which members may look for this node.
     _redirect: Callable[[str, str | None], None]  # See `RaftNode.redirect`.
+    _urls: Callable[[], Sequence[str]]  # Returns this node's URLs, which `AddressMonitor` keeps up to date.
 
     async def run(self) -> None:
         responder: asyncio.Task[None] | None = None
         published = None
+        urls: Sequence[str] | None = None
+        own_hosts: list[str] = []
         try:
             while True:
-                hosts = [] if self._may_be_clone() else await asyncio.to_thread(local_ip_addresses)
+                if urls != self._urls():  # Reading the addresses in each round would wake a thread.
+                    urls = self._urls()
+                    own_hosts = await asyncio.to_thread(local_ip_addresses)
+                hosts = [] if self._may_be_clone() else own_hosts
                 if published != (self._own_keys(), hosts) or (responder and responder.done()):
                     await cancel_and_wait(responder)
                     published = self._own_keys(), hosts
@@ -42,7 +49,7 @@ class LanDiscovery:
                         responder = asyncio.create_task(
                             answer_queries(*published, self._config.http_listen.port)
                         )
-                await asyncio.sleep(POLL_SECONDS)
+                await sleep_coalesced(POLL_SECONDS)
                 if hosts and not self._consensus.status().quorum:
                     await self._search()
         finally:

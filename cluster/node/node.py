@@ -49,6 +49,7 @@ from cluster.node.process import (
 from cluster.node.roaming import AddressMonitor, is_roaming
 from cluster.raft.node import open_node as open_raft_node
 from cluster.service.authority import AuthorityError
+from cluster.service.periodic_tasks import sleep_coalesced
 from cluster.service.service import Service
 from state_machine.commands import SetPolicy
 from state_machine.machine import StateMachine
@@ -194,7 +195,9 @@ async def open_node(config: NodeConfig, on_fatal: Callable[[str], None]) -> Asyn
             config = moves.config
             background_tasks.append(asyncio.create_task(moves.monitor_addresses()))
             if folder.lan_discovery_marker.exists():
-                discovery = LanDiscovery(config, consensus, authority.own_keys, consensus.redirect)
+                discovery = LanDiscovery(
+                    config, consensus, authority.own_keys, consensus.redirect, lambda: service.addresses
+                )
                 background_tasks.append(asyncio.create_task(discovery.run()))
         background_tasks += [asyncio.create_task(check.run()) for check in (renewal, operators)]
         background_tasks.append(asyncio.create_task(_propose_addresses(credentials.node, moves, consensus)))
@@ -243,7 +246,7 @@ async def _save_member_urls(folder: DataFolder, consensus: Consensus) -> None:
             with suppress(OSError):  # If the disk is full, the next poll retries.
                 await asyncio.to_thread(write_durably, folder.trackers, urls)
                 saved = urls
-        await asyncio.sleep(MEMBERSHIP_POLL_SECONDS)
+        await sleep_coalesced(MEMBERSHIP_POLL_SECONDS)
 
 
 async def _propose_addresses(node: NodeInfo, moves: AddressMonitor | None, consensus: Consensus) -> None:
@@ -263,7 +266,7 @@ async def _propose_addresses(node: NodeInfo, moves: AddressMonitor | None, conse
             _log.info("updating this node's addresses in the membership: %s, %s", node.http, node.raft)
             with suppress(MembershipError):  # There is no leader, or another change is in progress.
                 await consensus.add_node(node, deadline_seconds=MOVE_SECONDS)
-        await asyncio.sleep(MEMBERSHIP_POLL_SECONDS)
+        await sleep_coalesced(MEMBERSHIP_POLL_SECONDS)
 
 
 async def _transfer_leadership(consensus: Consensus) -> None:

@@ -36,7 +36,7 @@ from trimaran.tasks import cancel_and_wait
 
 _log = logging.getLogger("trimaran.moves")
 
-POLL_SECONDS: Final = 2.0
+POLL_SECONDS: Final = 5.0
 NOTIFY_SECONDS: Final = 5.0  # The interval between notification rounds, for two lease periods after a change.
 NOTIFY_LATER_SECONDS: Final = 15.0  # The interval after that.
 CALLS_PER_ROUND_MAX: Final = 64

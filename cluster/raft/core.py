@@ -59,6 +59,8 @@ log = logging.getLogger("cluster.raft")
 # The kernel keeps a connection open while the other node's event loop is blocked, for example by its disk. The
 # status therefore shows a node as unreachable once it has missed two of its periodic introductions.
 _SILENCE_SECONDS = 3 * SEND_SECONDS
+# The interval between the ticks of a cluster's only node while it has nothing to do. The journal needs one a second.
+_IDLE_TICK_SECONDS = 1.0
 
 
 class RaftCore:
@@ -98,6 +100,7 @@ class RaftCore:
         self._is_acting_leader = False  # The value last reported to the leadership callbacks.
         self._is_halted = False  # `halt` has run. A fatal error may set `state.stopped` before that.
         self._timer: Handle | None = None
+        self._is_tick_postponed = False  # Whether `_timer` runs after `_IDLE_TICK_SECONDS`.
 
         recovered = recover(
             settings,
@@ -217,7 +220,9 @@ class RaftCore:
     def _tick(self) -> None:
         if self.state.stopped:
             return
-        self._timer = self.runtime.call_later(self.settings.tick_seconds, self._tick)
+        self._is_tick_postponed = self._is_alone_and_idle()
+        seconds = _IDLE_TICK_SECONDS if self._is_tick_postponed else self.settings.tick_seconds
+        self._timer = self.runtime.call_later(seconds, self._tick)
         now = self.runtime.now()
         if self.processes.may_be_clone:
             self.processes.check_for_clone(self._connected.values(), is_alone=not self.state.other_voters)
@@ -237,7 +242,26 @@ class RaftCore:
                 self._introduce(node_id)
         self.proposals.propose_soon()
 
+    def _is_alone_and_idle(self) -> bool:
+        """Whether no timer needs precision: nobody expects heartbeats, and no write or disk operation is pending."""
+        return (
+            not self.state.others
+            and not self._connected
+            and self.state.is_acting_leader
+            and self.proposals.is_idle
+            and not self.changes.is_pending
+            and self.runtime.syncer.current_operation is None
+        )
+
+    def _resume_ticks(self) -> None:
+        """Return to the normal tick interval. Call this before anything that may end `_is_alone_and_idle`."""
+        if self._is_tick_postponed and self._timer is not None:
+            self._is_tick_postponed = False
+            self._timer.cancel()
+            self._timer = self.runtime.call_later(self.settings.tick_seconds, self._tick)
+
     def submit(self, command: bytes, deadline: float, on_outcome: Callable[[ProposalOutcome], None]) -> None:
+        self._resume_ticks()
         if self.state.is_diverged:
             self.runtime.call_soon(lambda: on_outcome(DIVERGED))
         else:
@@ -250,6 +274,7 @@ class RaftCore:
             self.reads.barrier(deadline, done)
 
     def control(self, action: str, argument: bytes, deadline: float, on_outcome: OnOutcome) -> None:
+        self._resume_ticks()
         self.operator_requests.submit(action, argument, deadline, on_outcome)
 
     def status(self) -> ConsensusStatus:
@@ -270,6 +295,7 @@ class RaftCore:
     def on_connected(self, node_id: str) -> None:
         if self.state.stopped:
             return
+        self._resume_ticks()
         self._connected[node_id] = self._heard_at[node_id] = self.runtime.now()
         if self.membership.notify_if_removed(node_id):
             return  # That node is no longer a member, and has just been told so.

@@ -5,10 +5,26 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable
+from typing import Final
 
 from trimaran.tasks import AsyncCallback, cancel_and_wait
 
 log = logging.getLogger("cluster.service")
+
+# Recurring timers expire at multiples of this time, so that an idle node wakes once for all of them (timer coalescing).
+COALESCING_SECONDS: Final = 0.25
+
+
+async def sleep_coalesced(seconds: float, *, since: float | None = None) -> None:
+    """Sleep until `seconds` after `since`, a time on the loop's clock that defaults to now.
+
+    The end is rounded to the nearest multiple of `COALESCING_SECONDS`, unless `seconds` is less than that.
+    """
+    now = asyncio.get_running_loop().time()
+    due = (now if since is None else since) + seconds
+    if seconds >= COALESCING_SECONDS:
+        due = round(due / COALESCING_SECONDS) * COALESCING_SECONDS
+    await asyncio.sleep(max(0.0, due - now))
 
 
 class PeriodicTasks:
@@ -24,7 +40,7 @@ class PeriodicTasks:
         seconds: float,
         later_seconds: Callable[[], float] | None = None,
     ) -> None:
-        """Call `work` every `seconds`, starting after one interval.
+        """Call `work` every `seconds`, starting after one interval. See `sleep_coalesced` for the precision.
 
         Exceptions are logged, and the task continues. If `later_seconds` is given, it returns the interval
         for every round after the first.
@@ -32,15 +48,16 @@ class PeriodicTasks:
 
         async def repeat() -> None:
             loop = asyncio.get_running_loop()
-            due = loop.time() + seconds
+            since, interval = loop.time(), seconds
             while True:
-                await asyncio.sleep(max(0.0, due - loop.time()))
+                await sleep_coalesced(interval, since=since)
+                due = since + interval
                 try:
                     await work()
                 except Exception:  # A bug in one round must not stop heartbeats or lease renewal.
                     log.exception("a periodic task failed unexpectedly: %s", name)
                 interval = later_seconds() if later_seconds else seconds
-                due = max(due + interval, loop.time())
+                since = max(due, loop.time() - interval)  # Missed rounds are not repeated.
 
         self._tasks.append(asyncio.create_task(repeat(), name=f"trimaran {name}"))
 

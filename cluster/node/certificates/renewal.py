@@ -24,6 +24,7 @@ from cluster.api.certificates import CertificateError
 from cluster.node.certificates import authority as tls
 from cluster.node.config import NodeConfig
 from cluster.service.authority import AuthorityError
+from cluster.service.periodic_tasks import sleep_coalesced
 from trimaran.system.durable_files import write_durably
 
 _log = logging.getLogger("trimaran.renewal")
@@ -89,8 +90,8 @@ class CertificateRenewal:
         while True:
             checked_at = self.now()
             await self.check()
-            while abs((self.now() - checked_at).total_seconds()) < CHECK_SECONDS:  # noqa: ASYNC110 - no event exists
-                await asyncio.sleep(CLOCK_POLL_SECONDS)
+            while abs((self.now() - checked_at).total_seconds()) < CHECK_SECONDS:
+                await sleep_coalesced(CLOCK_POLL_SECONDS)
 
     async def reconfigure(self, config: NodeConfig) -> None:
         """Adopt a new configuration, and reissue the certificate if it lacks one of the new hosts."""

@@ -59,7 +59,7 @@ _HINTS: Final[dict[CloseReason, str]] = {
     "then watch.",
     "stopping": "This node is stopping. Watch from the last revision on another node.",
 }
-CATCH_UP_SECONDS: Final = 0.2  # The interval between calls of `catch_up` when there is no backlog.
+CATCH_UP_SECONDS: Final = 0.25  # The interval between calls of `catch_up` when there is no backlog.
 # The budget for immediate deliveries in that interval. More than this is a burst.
 _IMMEDIATE_DELIVERIES_MAX: Final = 2_000
 # Events per watcher in one call of `catch_up`. This many file events take about 50 kB, which a revocation may
