@@ -102,6 +102,7 @@ campaign: setup ## Run a long test: make campaign NAME=fuzz ARGS="--seed 13". Wi
 bench: $(VENV)/.test-tools ## Run the benchmarks (about two hours; see docs/benchmarks.md). FULL=1 adds scenarios and rounds.
 	$(BIN)/python -m benchmarks.goals $(if $(FULL),--rounds 5)
 	$(BIN)/python -m benchmarks.two_way
+	$(BIN)/python -m benchmarks.laptop
 	$(BIN)/python -m benchmarks.report
 	$(BIN)/python -m benchmarks.swarm $(if $(FULL),--full)
 	$(BIN)/python -m benchmarks.versions

@@ -1,4 +1,4 @@
-"""Writes the latest saved results of the goals and two-way benchmarks into docs/benchmarks.md, with a chart.
+"""Writes the latest saved results of the goals, two-way and laptop benchmarks into docs/benchmarks.md, with a chart.
 
     python -m benchmarks.report
 
@@ -34,6 +34,7 @@ TITLES = {
         "rename": "Renaming a 5 GB directory",
         "idle": "10,000 unchanged files",
     },
+    "laptop": {"commands": "`ls` from a terminal, without `start`", "idle": "A home's only tracker, idle"},
 }
 DOWNLOADS = ("one-file", "folder", "real-files")  # The scenarios of the summary.
 PICTURE = "pictures/benchmarks-downloads.svg"
