@@ -24,7 +24,7 @@ from rich.cells import cell_len, chop_cells
 
 from state_machine.schema.names import is_key_user
 from trimaran.errors import ErrorDocument, TrimaranError
-from trimaran.formatting import printable
+from trimaran.formatting import format_user, printable
 from trimaran.reports import DownloadSource, SwarmPeer
 
 _WRAPPED_COLUMNS = frozenset({"NAME", "PATH", "ADDRESS"})  # These columns wrap if the terminal is too narrow.
@@ -122,7 +122,7 @@ class Output:
 def peer_label(peer: DownloadSource | SwarmPeer) -> str:
     """Return a peer's display name. Many devices share an access key, so their labels include the device."""
     if is_key_user(peer.user):
-        return f"{peer.user}/{peer.device or peer.peer_id[:12]}"
+        return f"{format_user(peer.user)}/{peer.device or peer.peer_id[:12]}"
     return peer.user or peer.peer_id[:12]
 
 

@@ -21,6 +21,7 @@ from trimaran.errors import (
     UnavailableError,
     UnfinishedError,
 )
+from trimaran.formatting import format_user
 from trimaran.hints import command_line
 from trimaran.reports import Entry
 from trimaran.version import __version__
@@ -71,7 +72,7 @@ UNUSABLE_MANIFEST_CODES: Final = ("bad-manifest", "upgrade-needed")
 def bad_manifest(file: t.FileView | Entry, error: ValueError) -> TrimaranError:
     if isinstance(error, LaterFormatError):
         # Any editor can claim a later format, so the message also says how to do without that version.
-        by_author = f" by {file.shared_by}" if isinstance(file, t.FileView) else ""
+        by_author = f" by {format_user(file.shared_by)}" if isinstance(file, t.FileView) else ""
         go_back = command_line("restore", share_label(file), previous=True)
         return ConflictError(
             f"{share_label(file)} was published{by_author} with a later release than this one ({__version__}). Nothing was "

@@ -27,7 +27,7 @@ from peer.storage.index import disk_bytes
 from peer.storage.store import Store
 from peer.tracker.group_view import GroupViews
 from trimaran.errors import NoSpaceError
-from trimaran.formatting import format_size
+from trimaran.formatting import format_size, format_user
 from trimaran.tasks import KeyedLocks
 
 # A publisher's allowance equals the folder's quota, but is never less than this.
@@ -68,7 +68,7 @@ class ManifestQuota:
                 await self._reclaim(group, purpose, account)
                 if offers.pieces_after_offer(group, version) > PIECES_MAX:
                     raise NoSpaceError(
-                        f"the versions that {publisher} has published are too large in total; "
+                        f"the versions that {format_user(publisher)} has published are too large in total; "
                         "remove some of them, or download this one with `get`",
                         code="over-quota",
                     )
@@ -77,7 +77,7 @@ class ManifestQuota:
             await self._reclaim(group, purpose, account)
             if not await asyncio.to_thread(self._store_if_it_fits, account, manifest, quota_bytes):
                 raise NoSpaceError(
-                    f"the manifests of {publisher}'s shares would exceed their quota of "
+                    f"the manifests of {format_user(publisher)}'s shares would exceed their quota of "
                     f"{format_size(quota_bytes)}; raise it with --quota",
                     code="over-quota",
                 )

@@ -14,6 +14,7 @@ from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
 from state_machine.schema.names import is_key_user
 from trimaran.errors import ConflictError, DeniedError, TrimaranError
+from trimaran.formatting import format_user
 from trimaran.hints import command_line
 from trimaran.reports import SharedFile
 
@@ -64,7 +65,7 @@ class FilePermissions(Struct, frozen=True):
                 hint="To publish a new version, add --replace. Otherwise, choose another name with --name.",
             )
         return DeniedError(
-            f"{file.group} already has a file {file.name}, and only {file.owner} or an admin may replace it. {outcome}",
+            f"{file.group} already has a file {file.name}, and only {format_user(file.owner)} or an admin may replace it. {outcome}",
             code="denied",
             hint="Choose another name with --name. Its owner can let all members edit it: "
             + command_line("sync editors", f"{file.group}/{file.name}", "all"),

@@ -23,7 +23,7 @@ from trimaran.errors import (
     TrimaranError,
     UnfinishedError,
 )
-from trimaran.formatting import format_count, format_names
+from trimaran.formatting import format_count, format_names, format_user
 from trimaran.hints import command_line
 from trimaran.reports import FolderOptions
 
@@ -182,7 +182,7 @@ def stale_copy(copy: WorkingCopy, head: t.FileView, *, is_own_work: bool) -> Tri
     if is_own_work and not is_part:
         remedies.reverse()
     return ConflictError(
-        f"{why} {head.version}, by {head.shared_by}. Nothing was shared, because your copy could undo changes in it.",
+        f"{why} {head.version}, by {format_user(head.shared_by)}. Nothing was shared, because your copy could undo changes in it.",
         code="stale-copy",
         hint=" ".join(remedies),
     )

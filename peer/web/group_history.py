@@ -19,6 +19,7 @@ from peer.rpc.host import Host
 from peer.rpc.shares import history, restore, versions
 from peer.storage.index import TrashReason, TrashRow
 from trimaran.errors import TrimaranError, UnavailableError
+from trimaran.formatting import format_user
 
 ShareCount = Annotated[int, Meta(ge=1, le=10_000)]
 
@@ -66,7 +67,11 @@ async def list_changes(host: Host, group: str, shares: ShareCount = 20) -> Listi
     rows = await _read_each(heads[:shares], read, listing.warnings)
     for share in await restore.list_deleted(host, group):
         rows.append(
-            Row(name=share.name, at=share.removed_at, text=f"{share.removed_by} deleted {share.name}")
+            Row(
+                name=share.name,
+                at=share.removed_at,
+                text=f"{format_user(share.removed_by)} deleted {share.name}",
+            )
         )
     # Before the last change of the first share that was left out, the list would have gaps.
     since = heads[shares].shared_at if listing.has_more_shares else ""
@@ -119,7 +124,7 @@ async def _deleted_in_group(host: Host, group: str, shares: int, listing: Listin
 
 
 def _deleted_by(user: str) -> str:
-    return f"Deleted by {user}" if user else "Deleted"
+    return f"Deleted by {format_user(user)}" if user else "Deleted"
 
 
 def _only_on_this_device(trashed: list[TrashRow], deleted: set[str]) -> list[Row]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
@@ -65,9 +66,12 @@ def test_a_key_works_on_fresh_devices_until_it_is_revoked(ana: Person, tmp_path:
         # Revoking the key aborts a transfer that would take half an hour, and stops a syncing daemon.
         job.answer("sync", "add", "crew", str(synced.parent))
         wait_until(synced.exists, 60, "the synced file")
-        label = "{user}/{device}".format(**job.answer("status"))
+        status = job.answer("status")
+        label, revision = f"key:ci/{status['device']}", status["user"].removeprefix("key:ci:")
         wait_until(lambda: label in ana.run("ls", "--peers", "crew/model").stdout, 60, "its name in `info`")
-        assert "trimaran replica list" not in job.run("status").stdout
+        shown = job.run("status").stdout
+        assert "trimaran replica list" not in shown
+        assert "key:ci" in shown and revision not in shown
         for act in ("key revoke crew ci", "passwd", "group leave crew", "group delete crew"):
             code, message = ana.rejection(*act.split())
             assert code == Exit.USAGE
@@ -104,6 +108,9 @@ def test_a_key_works_on_fresh_devices_until_it_is_revoked(ana: Person, tmp_path:
         assert program.share(tmp_path / "next", "crew", name="model", replace=True).version == 2
         assert program.status().groups == ["crew"]
         wait_until(lambda: synced.read_bytes() == b"the next version", 60, "the next version")
+        for command in ("ls crew", "log crew/model", "group log crew", "cluster status"):
+            result = ana.run(*command.split())
+            assert result.returncode == 0 and not re.search(r"\d{9}|REVISION", result.stdout), result.stdout
     assert not [
         log for log in paths_below(tmp_path, "*.log") if key.split("/")[-2] in log.read_text(errors="replace")
     ]

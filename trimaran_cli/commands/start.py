@@ -8,6 +8,7 @@ from typing import Annotated
 from cyclopts import Parameter
 
 from state_machine.schema.names import is_key_user
+from trimaran.formatting import format_user
 from trimaran.hints import LAPTOP_TRACKER_ADVICE, command_line, shell_line
 from trimaran.home import BACKGROUND_LOG, has_tracker
 from trimaran.reports import StartResult
@@ -82,7 +83,8 @@ def start(
         if foreground:
             report = start_as(name)  # A service has nobody to prompt.
             out.result(
-                report, f"The daemon of {report.user} listens on {report.listen} (process {report.pid})."
+                report,
+                f"The daemon of {format_user(report.user)} listens on {report.listen} (process {report.pid}).",
             )
         else:
             report = prompt_for_name_if_needed(name, start_as)
@@ -132,7 +134,9 @@ def _public_address_lines(report: StartResult, router_log: Path | None) -> list[
 
 def _started_lines(report: StartResult, router_log: Path | None) -> list[str]:
     """Describe a newly started daemon. `router_log` is None unless the user asked for port mapping."""
-    lines = [f"The daemon is running, logged in as {report.user}. To stop it: {command_line('stop')}"]
+    lines = [
+        f"The daemon is running, logged in as {format_user(report.user)}. To stop it: {command_line('stop')}"
+    ]
     if report.has_tracker:
         lines.append("It also runs the tracker, which other peers need to find your files.")
         lines += _public_address_lines(report, router_log)

@@ -13,7 +13,7 @@ from rich.table import Table
 from rich.text import Text
 
 from trimaran.errors import TrimaranError
-from trimaran.formatting import printable
+from trimaran.formatting import format_user, printable
 from trimaran.hints import shell_line
 from trimaran.system.processes import HANGUP_SIGNALS
 from trimaran_cli.output import Output, recorded_errors
@@ -111,7 +111,7 @@ def _run_command(console: Console, questions: Questions, arguments: list[str], d
 
 def _print_page(console: Console, menu: Menu, page: int, user: str | None, summary: str) -> None:
     """Print a page in two columns, which fit in 24 lines, or in one column on a narrow terminal."""
-    title = Text.assemble((printable(user or "Not logged in"), "bold"), f"   {summary}")
+    title = Text.assemble((printable(format_user(user or "Not logged in")), "bold"), f"   {summary}")
     console.rule(title, align="left", style="bright_black")
     sections = menu[page]
     number = len(all_choices(menu[:page]))

@@ -26,7 +26,7 @@ from state_machine.schema.timestamps import rfc3339
 from trimaran import reports as r
 from trimaran.client import Client
 from trimaran.errors import TrimaranError
-from trimaran.formatting import format_count, format_names, format_size, format_time
+from trimaran.formatting import format_count, format_names, format_size, format_time, format_user
 from trimaran.rpc.files import ENTRIES_MAX, Files
 from trimaran.structs import convert_struct
 from trimaran.values import parse_path_in_group, parse_shared_name
@@ -301,10 +301,12 @@ def _history_entry(version: t.FileView, own: Sequence[r.Difference]) -> r.Histor
     if version.seeders or version.leechers:
         available = "yes" if version.seeders else "maybe"
     verb = "changed" if version.parent_id else "shared"
-    summary = _summary(version.shared_by, own) if own else f"{version.shared_by} {verb} {version.name}"
+    summary = (
+        _summary(version.shared_by, own) if own else f"{format_user(version.shared_by)} {verb} {version.name}"
+    )
     if version.is_restore:
         restored = [change.path for change in own if change.change != "removed"]
-        summary = f"{version.shared_by} restored {format_names(restored or [version.name], 2)}"
+        summary = f"{format_user(version.shared_by)} restored {format_names(restored or [version.name], 2)}"
     return convert_struct(
         version, r.HistoryEntry, available=available, changed_by=version.shared_by, summary=summary
     )
@@ -324,4 +326,6 @@ def _summary(author: str, changes: Sequence[r.Difference]) -> str:
             paths[_VERBS[change.change]].append(
                 f"{change.old_path} to {change.path}" if change.old_path else change.path
             )
-    return f"{author} " + "; ".join(f"{verb} {format_names(names, 2)}" for verb, names in paths.items())
+    return f"{format_user(author)} " + "; ".join(
+        f"{verb} {format_names(names, 2)}" for verb, names in paths.items()
+    )

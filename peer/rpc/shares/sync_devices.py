@@ -11,6 +11,7 @@ from cluster.api import types as t
 from peer.rpc.host import Host
 from peer.tracker.agent import SILENCE_SECONDS_MAX
 from trimaran.errors import TrimaranError
+from trimaran.formatting import format_user
 from trimaran.reports import Device, SyncFolder, SyncState
 
 SHARES_MAX: Final = 10  # Each share that is examined costs two requests.
@@ -27,7 +28,9 @@ async def add_devices(host: Host, peer_id: str, report: SyncFolder) -> None:
         async with asyncio.timeout(SILENCE_SECONDS_MAX):
             for name in (stalled + await _possible_only_copies(host, report))[:SHARES_MAX]:
                 for device in await _awaited_devices(host, peer_id, report, name, is_stalled=name in stalled):
-                    label = f"{device.user}/{device.device}" + (" (offline)" if device.offline_since else "")
+                    label = f"{format_user(device.user)}/{device.device}" + (
+                        " (offline)" if device.offline_since else ""
+                    )
                     if device.peer_id != peer_id and label not in report.waiting_for:
                         report.waiting_for.append(label)
 

@@ -61,6 +61,7 @@ from peer.sync.planning.versions import (
     target_version,
 )
 from state_machine.schema.names import is_key_user
+from trimaran.formatting import format_user
 from trimaran.hints import command_line
 from trimaran.reports import SyncState
 
@@ -296,7 +297,7 @@ def _why_not_followed(situation: Situation, successor: t.FileView) -> Status | N
     kind = (
         "that every member may edit"
         if has_trusted_owner
-        else f"of {successor.owner}, not of {previous.owner}"
+        else f"of {format_user(successor.owner)}, not of {format_user(previous.owner)}"
     )
     message = f"the name now belongs to a share {kind}; to accept it: {remedy}"
     return Status(SyncState.BLOCKED, "owner-changed", message)

@@ -20,7 +20,7 @@ from peer.sync.planning.versions import (
     target_version,
 )
 from peer.version_fates import version_key
-from trimaran.formatting import format_names
+from trimaran.formatting import format_names, format_user
 from trimaran.hints import command_line
 from trimaran.reports import SyncState
 
@@ -70,9 +70,7 @@ def idle_status(situation: Situation) -> Status:
 
 def stale_status(copy: WorkingCopy, head: t.FileView) -> Status:
     """Return the status of a working copy that lacks the head, and does not download it by itself."""
-    message = (
-        f"the group has version {head.version}, by {head.shared_by}; to download it: {copy.update_command}"
-    )
+    message = f"the group has version {head.version}, by {format_user(head.shared_by)}; to download it: {copy.update_command}"
     return Status(SyncState.BLOCKED, "stale-copy", message)
 
 
@@ -123,7 +121,9 @@ def busy_status(situation: Situation, folder: FolderConfig, head: t.FileView) ->
     # deployed.
     if situation.busy_seconds > 2 * folder.busy_timeout_seconds:
         return Status(
-            SyncState.BLOCKED, "busy-paths", f"{message}, and {head.shared_by} has not completed it"
+            SyncState.BLOCKED,
+            "busy-paths",
+            f"{message}, and {format_user(head.shared_by)} has not completed it",
         )
     return Status(SyncState.WAITING, "busy-paths", message)
 

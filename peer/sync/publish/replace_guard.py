@@ -42,7 +42,7 @@ from peer.tracker.agent import TrackerAgent
 from peer.version_fates import version_key
 from state_machine.schema.names import is_key_user
 from trimaran.errors import ConflictError, TrimaranError
-from trimaran.formatting import format_count, format_names
+from trimaran.formatting import format_count, format_names, format_user
 from trimaran.hints import command_line
 
 COMPARE_SECONDS_MAX: Final = 5.0  # The timeout for fetching the head's manifest.
@@ -230,7 +230,7 @@ def _reject_mass_deletion(copy: WorkingCopy, theirs: Manifest, manifest: Manifes
 
 
 def overwrite_warning(head: t.FileView, unseen: list[t.FileView]) -> str:
-    authors = format_names(sorted({version.shared_by for version in unseen}))
+    authors = format_names(sorted({format_user(version.shared_by) for version in unseen}))
     undo = command_line("restore", f"{share_label(head)}@{head.version}")
     return (
         f"This replaces all of version {head.version}, including any work by {authors}. To undo that: {undo}"

@@ -27,7 +27,7 @@ from peer.storage.unsafe_paths import iter_unsafe_paths
 from peer.sync import errors
 from peer.sync.planning.next_version import Tree
 from peer.sync.receive.job import UpdateJob
-from trimaran.formatting import format_count
+from trimaran.formatting import format_count, format_user
 
 NAMED_MAX: Final = 10  # The number of paths of each kind that an error lists.
 
@@ -56,9 +56,13 @@ def _require_consent(
     effects += ["add files to one of your folders"] if is_foreign and not own else []
     effects += ["create unsafe paths, which can make other programs run code"] if unsafe_paths else []
     hints = ["Replaced files stay in the trash for 30 days."] if own else []
-    hints += [f"Accept it only if you trust {author} to run code on this device."] if unsafe_paths else []
+    hints += (
+        [f"Accept it only if you trust {format_user(author)} to run code on this device."]
+        if unsafe_paths
+        else []
+    )
     error = ConsentError(
-        f"Version {version.version} of {copy.name}, by {author}, would {', and '.join(effects)}. "
+        f"Version {version.version} of {copy.name}, by {format_user(author)}, would {', and '.join(effects)}. "
         f"{copy.path} was not changed.",
         code="needs-consent",
         hint=" ".join(hints),

@@ -20,6 +20,7 @@ from peer.sync.state.live_copy import LiveCopy
 from peer.tracker.agent import TrackerAgent
 from peer.version_fates import has_withdrawal_since, version_key
 from trimaran.errors import TrimaranError
+from trimaran.formatting import format_user
 from trimaran.network.backoff import backoff_seconds
 from trimaran.reports import SyncState
 from trimaran.tasks import KeyedLocks, TaskSet, wait_for_event
@@ -65,9 +66,7 @@ class ManifestSearch:
         """Retry until cancelled. Report the manifest as unavailable after a short wait, unless it is arriving."""
         group, timings, loop = live.copy.group, self._agent.timings, asyncio.get_running_loop()
         request = FetchRequest(group, version.name, version.manifest_id, patience_seconds=0)
-        message = (
-            f"version {version.version} by {version.shared_by} is only on offline or unreachable devices"
-        )
+        message = f"version {version.version} by {format_user(version.shared_by)} is only on offline or unreachable devices"
         status = offline = Status(SyncState.WAITING, "no-peers", message)
 
         def report() -> None:

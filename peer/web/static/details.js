@@ -12,6 +12,7 @@ import {
   withoutCommands,
 } from "/components.js";
 import { formatSize, formatTime, pluralize } from "/format.js";
+import { formatUser } from "/roles.js";
 import { Preview } from "/preview.js";
 import { useQuery } from "/queries.js";
 import { shareRef, versionRef } from "/routes.js";
@@ -26,7 +27,7 @@ const CHANGES_MAX = 200;
 const LOCAL_POLL_MS = 3_000;
 const ROLLOUT_POLL_MS = 4_000;
 
-const displayName = (user, me) => (user === me ? "you" : user);
+const displayName = (user, me) => (user === me ? "you" : formatUser(user));
 
 const Fact = ({ label, children }) => html`<div><dt class="quiet">${label}</dt><dd>${children}</dd></div>`;
 

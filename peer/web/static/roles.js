@@ -2,6 +2,9 @@
 
 export const isAccessKey = (user) => /^key:.+:[0-9]+$/.test(user);
 
+/** The name to display. That of an access key, `key:NAME:REVISION`, is shown without its revision. */
+export const formatUser = (user) => (isAccessKey(user) ? user.replace(/:[0-9]+$/, "") : user);
+
 /** Whether the `role` of a group document or of a member is owner or admin. */
 export const isAdmin = (group) => group.role === "owner" || group.role === "admin";
 

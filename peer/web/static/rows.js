@@ -15,7 +15,7 @@ import { deleteEntry, moveEntry, renameEntry } from "/edit.js";
 import { formatList, formatRate, formatSize, formatTime, formatTimeLeft, pluralize } from "/format.js";
 import { runSingleJob } from "/jobs.js";
 import { createPublicLink } from "/links.js";
-import { canWrite } from "/roles.js";
+import { canWrite, formatUser } from "/roles.js";
 import { folderRoute, routeTo, shareRef } from "/routes.js";
 import { hasChanges, shareChanges } from "/sharing.js";
 import { showInFolder } from "/trash.js";
@@ -350,7 +350,7 @@ export function Cells({ item, local, group, onOpen, hasCopies = true }) {
         html`<span class=${`state ${status.tone ?? ""}`} title=${status.why || status.text}>
         ${status.text || uploading}</span>`
       }</div></td>
-    <td class="column-modified" title=${item.modified && !entry ? `Shared by ${file.shared_by}` : null}>
+    <td class="column-modified" title=${item.modified && !entry ? `Shared by ${formatUser(file.shared_by)}` : null}>
       ${item.modified && formatTime(item.modified)}</td>
     <td class="column-size">${item.kind !== "link" && formatSize(item.size)}</td>
     ${hasCopies && html`<td class="column-copies">${!entry && file?.copies && html`<${Copies} ...${file.copies}/>`}</td>`}

@@ -5,7 +5,7 @@
 
 import { html } from "/preact.js";
 import { formatRate, pluralize } from "/format.js";
-import { isAccessKey } from "/roles.js";
+import { formatUser, isAccessKey } from "/roles.js";
 
 const STATES = { v: "verified", r: "requested", m: "missing" };
 const RARITIES_MAX = 4;
@@ -15,7 +15,7 @@ const percent = (part, whole) => `${Math.floor((100 * part) / whole)} %`;
 /** Many devices share an access key, so their labels include the device. */
 function peerLabel({ user, device, peer_id }) {
   const id = peer_id.slice(0, 12);
-  return isAccessKey(user) ? `${user}/${device || id}` : user || id;
+  return isAccessKey(user) ? `${formatUser(user)}/${device || id}` : user || id;
 }
 
 /** The verified fraction of the rarest pieces. Under rarest-first, the leftmost one leads. */

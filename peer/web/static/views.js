@@ -6,6 +6,7 @@ import { ErrorNote, SafeName, showPrompt, useAction } from "/components.js";
 import { Details } from "/details.js";
 import { Devices } from "/devices.js";
 import { pluralize } from "/format.js";
+import { formatUser } from "/roles.js";
 import { useQuery } from "/queries.js";
 import { COLUMNS, Cells, shareStatus } from "/rows.js";
 import { Swarm } from "/swarm.js";
@@ -185,7 +186,7 @@ export function Settings({ limits, me, reachability }) {
     <${DesktopSettings}/><${Devices} me=${me}/>
     ${reachability && html`<section class="card"><h2>Connections</h2><p>${reachability}</p></section>`}
     <section class="card"><h2>Account</h2>
-      <p>You are logged in as <strong>${me}</strong>. To set a password, run in a terminal: <code>trimaran passwd</code></p></section>
+      <p>You are logged in as <strong>${formatUser(me)}</strong>. To set a password, run in a terminal: <code>trimaran passwd</code></p></section>
     <section class="card"><h2>Files</h2>
       <p>Files that you download or drop here go to the folder <code>Trimaran</code> in your home folder.</p></section>`;
 }

@@ -7,6 +7,7 @@ from cyclopts import Parameter
 
 from peer.settings import peer_settings
 from trimaran.errors import TrimaranError, usage_error
+from trimaran.formatting import format_user
 from trimaran.hints import DEVICE_INVITE_HINT
 from trimaran_cli.commands.common.arguments import PasswordFromStdin, UserName, Yes
 from trimaran_cli.commands.common.impact import dry_run, revoking_keys
@@ -68,7 +69,7 @@ def login(
         elif error.code != "password-needed":
             raise
     report = report or client.account.login(user, current_password(password_stdin), on_note=out.note)
-    out.result(report, f"Logged in as {report.user}.")
+    out.result(report, f"Logged in as {format_user(report.user)}.")
 
 
 def logout(*, common: CommonOptions = DEFAULTS) -> None:

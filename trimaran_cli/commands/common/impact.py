@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 from trimaran.errors import TrimaranError, UnavailableError, usage_error
-from trimaran.formatting import format_count, format_names, format_time
+from trimaran.formatting import format_count, format_names, format_time, format_user
 from trimaran.hints import command_line
 from trimaran.reports import AccessKey, Controller, Impact, UnconfirmedPeers
 from trimaran_cli.output import Output
@@ -72,7 +72,9 @@ def note_unconfirmed_peers(out: Output, unconfirmed: UnconfirmedPeers | None, re
     if unconfirmed is None:
         out.note("Could not check which devices have confirmed the removal.")
     elif unconfirmed.peers and unconfirmed.until:
-        names = format_names([f"{peer.user} ({peer.peer_id[:12]})" for peer in unconfirmed.peers], shown=10)
+        names = format_names(
+            [f"{format_user(peer.user)} ({peer.peer_id[:12]})" for peer in unconfirmed.peers], shown=10
+        )
         out.note(
             f"These devices have not confirmed the removal: {names}. They may send files to {removed} until they "
             f"reach a tracker, or at the latest until {format_time(unconfirmed.until)}."

@@ -12,7 +12,7 @@ from cyclopts import Parameter
 
 from trimaran.client import Client
 from trimaran.errors import TrimaranError, usage_error
-from trimaran.formatting import format_count, format_size, format_time
+from trimaran.formatting import format_count, format_size, format_time, format_user
 from trimaran.hints import command_line
 from trimaran.reports import CopyCount, Device, FileInfo
 from trimaran.values import strip_scheme
@@ -94,7 +94,7 @@ def _list_shares(client: Client, out: Output, group: str) -> None:
             share.seeders,
             share.leechers,
             format_copies(share.copies),
-            share.shared_by,
+            format_user(share.shared_by),
         )
         for share in shares
     ]
@@ -124,7 +124,7 @@ def _list_deleted(client: Client, out: Output, group: str) -> None:
             share.file_id,
             format_size(share.size_bytes),
             share.versions,
-            share.removed_by,
+            format_user(share.removed_by),
             format_time(share.retained_until),
             ", ".join(map(format_device, share.replicas)) or "none",
         )
@@ -140,7 +140,13 @@ def _list_deleted(client: Client, out: Output, group: str) -> None:
 def _list_deleted_files(client: Client, out: Output, shared: str) -> None:
     deleted = client.files.deleted_from(shared)
     rows = [
-        (file.path, file.version, format_size(file.size_bytes), file.removed_by, format_time(file.removed_at))
+        (
+            file.path,
+            file.version,
+            format_size(file.size_bytes),
+            format_user(file.removed_by),
+            format_time(file.removed_at),
+        )
         for file in deleted.files
     ]
     columns = ("PATH", "VERSION", "SIZE", "DELETED BY", "WHEN")
@@ -153,7 +159,7 @@ def _list_deleted_files(client: Client, out: Output, shared: str) -> None:
 def _print_peers(out: Output, share: FileInfo) -> None:
     pieces = f"{format_count(share.pieces, 'piece')} of {format_size(share.piece_bytes)}"
     rows = [
-        ("Share", f"{share.group}/{share.name} ({share.kind}, shared by {share.shared_by})"),
+        ("Share", f"{share.group}/{share.name} ({share.kind}, shared by {format_user(share.shared_by)})"),
         ("Size", f"{format_size(share.size_bytes)} in {pieces}"),
         ("Manifest", share.manifest_id),
         ("Swarm", f"{format_count(share.seeders, 'seeder')}, {format_count(share.leechers, 'leecher')}"),
@@ -203,4 +209,4 @@ def format_copies(copies: CopyCount | None) -> str:
 def format_device(device: Device) -> str:
     """Return USER/DEVICE, and since when the device has been offline, if it is."""
     offline = f" (offline since {format_time(device.offline_since)})" if device.offline_since else ""
-    return f"{device.user}/{device.device}{offline}"
+    return f"{format_user(device.user)}/{device.device}{offline}"

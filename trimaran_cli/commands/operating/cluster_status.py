@@ -164,7 +164,7 @@ def print_status(out: Output, status: ClusterStatus) -> None:
     else:
         quorum = "has a quorum"
     out.lines(
-        f"The cluster {quorum}. Leader {status.leader or '-'}, term {status.term}, revision {status.revision}.",
+        f"The cluster {quorum}. Leader {status.leader or '-'}, term {status.term}.",
         f"One more node may fail: {'yes' if status.tolerates_one_failure else 'NO'}.{_advice(status)}",
     )
     if status.diverged:
