@@ -1,4 +1,4 @@
-"""Lists the untracked files of a mirror, which the planner moves to the trash.
+"""Lists the untracked files of a working copy that does not publish. A mirror moves them to the trash.
 
 The walk blocks, reads only metadata, and never follows symlinks.
 """

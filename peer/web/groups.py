@@ -3,7 +3,7 @@
     group/GROUP       The group with its `members` and, for admins, its join `requests` and pending `approvals`.
                       Writers also get its settings. `changes` counts the events that concern no file, `newest` is the
                       latest version as NAME@N, and `is_key` is true if an access key is logged in.
-    file/GROUP/NAME   A file as `client.files.shares` returns it, with `may_replace` and `may_manage`.
+    file/GROUP/NAME   A file as `client.files.shares` returns it, with `may_replace`, `may_manage` and `is_two_way`.
     trackers          The nodes and whether they have a quorum, or `error` while none is reachable.
     rollback          The `warning` after the trackers have gone back in time, or None.
     account           The logged-in user. `as_of` is present while the groups come from the offline cache.

@@ -41,7 +41,13 @@ from peer.web.groups import GroupDocuments
 from peer.web.origin import new_hostname, serving
 from peer.web.previews import Previews
 from peer.web.site import HEADERS, PREVIEWS, bearer_token, create_app, json_body, json_response, reject
-from peer.web.transfers import poll_synced_folders, poll_transfers
+from peer.web.transfers import (
+    poll_offers,
+    poll_synced_folders,
+    poll_transfers,
+    poll_unshared,
+    rescan_downloads,
+)
 from peer.web.write_locations import check_directory
 from trimaran.hints import command_line
 from trimaran.tasks import AsyncCallback, cancel_and_wait
@@ -72,6 +78,9 @@ class WebUiServer:
             "transfers": partial(poll_transfers, self._store, host),
             **GroupDocuments(self._store, host).services(),
             "synced folders": partial(poll_synced_folders, self._store, host),
+            "folders to sync": partial(poll_offers, self._store, host),
+            "unshared files": partial(poll_unshared, self._store, host),
+            "edited downloads": partial(rescan_downloads, host),
             "other clusters": other_clusters.run_updates,
         }
         self._reader_tasks: list[asyncio.Task[None]] = []  # Empty unless a tab is open.

@@ -11,6 +11,7 @@ from typing import Any
 from msgspec.structs import asdict
 
 from cluster.api import types as t
+from peer.rpc.shares.sync_offers import is_two_way_folder
 from peer.sharing.file_rights import FilePermissions
 from trimaran.reports import SharedFile
 
@@ -18,8 +19,14 @@ Describe = Callable[[t.FileView | SharedFile], dict[str, Any]]
 
 
 def with_permissions(user: str, role: str | None, editors: t.EDITORS | None = None) -> Describe:
-    """Return a function that converts a file to a dict with the extra keys `may_replace` and `may_manage`."""
+    """Return a function that converts a file to a dict with the extra keys `may_replace`, `may_manage` and `is_two_way`."""
     rights = FilePermissions(user, role, editors)
-    return lambda file: (
-        asdict(file) | {"may_replace": rights.may_replace(file), "may_manage": rights.may_manage(file)}
-    )
+
+    def describe(file: t.FileView | SharedFile) -> dict[str, Any]:
+        return asdict(file) | {
+            "may_replace": rights.may_replace(file),
+            "may_manage": rights.may_manage(file),
+            "is_two_way": is_two_way_folder(file),
+        }
+
+    return describe

@@ -18,7 +18,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from peer.home.records import FolderConfig, HeldChange, PathIssue, WorkingCopy
+from peer.home.records import FolderConfig, HeldChange, PathIssue, Selection, WorkingCopy
 from peer.paths import (
     conflict_original_path,
     covering_path,
@@ -109,6 +109,10 @@ class Comparison:
             for path in (*rows, *found.changes, *found.added, *found.issues, *found.ignored):
                 if _is_outermost_conflict_copy(path) and os.path.lexists(copy.parent / path):
                     found.conflicts[path] = None
+        elif rows and not copy.is_source and copy.base is not None and copy.base.kind == "folder":
+            # The user may have saved new files in a download, which the web UI names as not shared.
+            with Tree(copy.parent) as tree:
+                found.extras = dict.fromkeys(untracked(tree, Path(copy.path), rows, Selector(Selection())))
         for path in found.changes.keys() & copy.held.keys():
             if _is_same_change(copy.held[path], found.changes[path]):
                 found.held[path] = found.changes[path]

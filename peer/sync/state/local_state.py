@@ -35,6 +35,8 @@ class Observation(Struct):
     modified: dict[str, Row] = {}  # The rows whose files are changed or gone.
     changes: dict[str, Change] = {}  # The paths to publish or revert. It is empty outside synced folders.
     added: dict[str, None] = {}  # The untracked paths of a receive-only folder.
+    # The untracked paths of a download, which is always scanned whole. They are only reported, and affect no update.
+    extras: dict[str, None] = {}
     conflicts: dict[str, None] = {}  # The conflict copies. Dictionaries with None values serve as sets here.
     issues: dict[str, PathIssue] = {}  # The paths that cannot be published, and why.
     ignored: dict[str, PathIssue] = {}  # The paths that are left out on purpose.

@@ -14,9 +14,11 @@ import { Details } from "/details.js";
 import { Stepper } from "/gallery.js";
 import { runSingleJob } from "/jobs.js";
 import { InviteDialog } from "/links.js";
+import { SyncOffer, UnsharedFiles } from "/offers.js";
 import { People } from "/people.js";
 import { Safety } from "/safety.js";
 import { isAccessKey } from "/roles.js";
+import { awaitsSync } from "/rows.js";
 import { folderRoute, routeTo, setSearch, shareRef } from "/routes.js";
 import {
   DropZone,
@@ -37,7 +39,8 @@ const NOTES_SHOWN = 3;
 
 /**
  * `files` lists the group's shares. `rows` (transfers) and `problems` are Maps by share name.
- * `localOf(file)` returns a share's local state, and `synced` lists the group's synced folders.
+ * `localOf(file)` returns a share's local state, and `synced` lists the group's synced folders. `offers` has
+ * the ids of the shares that the user is asked to sync, and `unshared` the local files that nothing will publish.
  */
 export function Group({
   group,
@@ -46,6 +49,8 @@ export function Group({
   problems,
   localOf,
   synced,
+  offers,
+  unshared,
   route,
   me,
   defaultFolder,
@@ -118,6 +123,9 @@ export function Group({
   const covering = synced.filter(({ name }) => !name || name === shareName);
   const summarized = shareName ? covering : synced;
   const offersSync = !shareName || !covering.some(({ name }) => name || !mayShare);
+  const isSyncMain = folder && awaitsSync(group, folder, localOf(folder));
+  const unsharedHere = unshared.filter(({ name }) => !shareName || name === shareName);
+  const isDownload = folder && rows.has(shareName) && !rows.get(shareName).sync_state;
   const mayInvite = mayShare && !group.is_key && !isAccessKey(me);
   return html`<div class="title"><${Breadcrumb} group=${group.name} path=${tab === "files" ? path : []}/>
       ${tab === "files" && html`<${Search} key=${JSON.stringify(path)} search=${search} within=${path.at(-1) ?? group.name}/>`}
@@ -133,12 +141,24 @@ export function Group({
         <input ref=${picker} type="file" multiple hidden onChange=${sharePicked}/>
         ${isInFolder && html`<input ref=${folderPicker} type="file" webkitdirectory hidden onChange=${sharePicked}/>`}`
       }</div>
-    ${!isOffline && html`<${FormerControllers} group=${group}/><${Safety} group=${group} files=${files}/>`}
+    ${!isOffline && html`<${FormerControllers} group=${group}/><${Safety} group=${group} files=${files} hasUnshared=${unshared.length > 0}/>`}
     <div class="tab-line"><${Tabs} group=${group} tab=${tab}/>
       ${folder && html`<button class="plain" onClick=${() => setOpened(itemOfShare(folder))}><${Icon} name="clock"/>Versions</button>`}
       ${tab === "files" && mayShare && html`<button class="plain" onClick=${() => setDialog("new-folder")}><${Icon} name="folder"/>New folder</button>`}
-      ${offersSync && html`<button class="plain" onClick=${() => setDialog("sync")}><${Icon} name="sync"/>Sync</button>`}
-      ${summarized.length > 0 && html`<a class="sync-link" href=${routeTo("sync")}><${SyncState} folders=${summarized}/></a>`}</div>
+      ${offersSync && html`<button class=${isSyncMain ? "main small" : "plain"} onClick=${() => setDialog("sync")}><${Icon} name="sync"/>Sync</button>`}
+      ${isDownload && html`<span class="sync-state state"><${Icon} name="device"/>Not synced</span>`}
+      ${
+        !isDownload &&
+        summarized.length > 0 &&
+        html`<a class="sync-link" href=${routeTo("sync")}><${SyncState} folders=${summarized} unshared=${unsharedHere}/></a>`
+      }</div>
+    ${
+      tab === "files" &&
+      !path.length &&
+      html`<${SyncOffer} group=${group} folders=${files.filter((file) => offers.includes(file.file_id))}
+        defaultFolder=${defaultFolder}/>`
+    }
+    ${tab === "files" && html`<${UnsharedFiles} group=${group} files=${files} unshared=${unsharedHere}/>`}
     <${Notes} group=${group.name} rows=${rows} problems=${problems}/>
     ${tabContent()}
     ${
@@ -162,8 +182,8 @@ export function Group({
     }
     ${
       dialog === "sync" &&
-      html`<${SyncDialog} group=${group} name=${shareName} files=${files} defaultFolder=${defaultFolder}
-        rows=${rows} synced=${synced} onDialog=${setDialog} onClose=${close}/>`
+      html`<${SyncDialog} group=${group} name=${shareName} files=${files}
+        synced=${synced} onDialog=${setDialog} onClose=${close}/>`
     }`;
 }
 

@@ -2,7 +2,7 @@
 // Transfers view both use it. A row shows a status only when something is in progress or needs attention.
 //
 // `local` is this device's state for a share, as `localOf` returns it: {row, copy, start, problem, failure,
-// conflicts, edits, missing}.
+// conflicts, edits, missing, unshared, hasOwnFolder}.
 //
 // `file` is a share, and an `entry` is a path inside one. `row` is the share's transfer, whose `manifest_id`
 // identifies the local version. `copy.is_part` marks a partial download, `start` a download that is starting,
@@ -17,6 +17,7 @@ import { runSingleJob } from "/jobs.js";
 import { createPublicLink } from "/links.js";
 import { canWrite, formatUser } from "/roles.js";
 import { folderRoute, routeTo, shareRef } from "/routes.js";
+import { showStartDialog } from "/selective_sync.js";
 import { hasChanges, shareChanges } from "/sharing.js";
 import { showInFolder } from "/trash.js";
 
@@ -107,7 +108,7 @@ export function shareStatus(file, { row, copy, start, problem, failure, missing 
     case "paused":
       return { part, isActive: true, text: `Paused at ${percent}` };
     case "changed":
-      return attention("Modified locally", { why: row.reason, isHere: true, get: isOld && "Update" });
+      return attention("Changes not shared", { why: row.reason, isHere: true, get: isOld && "Update" });
     case "missing":
       return attention("Missing from this device", { get: "Download" });
     case "failed":
@@ -126,7 +127,7 @@ const MARKS = {
   here: HERE,
   part: { get: "Download", text: "Partly downloaded" },
   old: attention("You have an older version", { get: "Update" }),
-  changed: attention("Modified locally", HERE),
+  changed: attention("Changes not shared", HERE),
 };
 
 /** Whether a path from the daemon, which starts with the share's name on disk, is an item or is inside it. */
@@ -151,12 +152,31 @@ export function itemStatus(item, local) {
       hasConflict: true,
     });
   }
+  const unshared = local.unshared.filter((path) => isAtOrBelow(path, item));
+  if (unshared.length) {
+    return attention("Changes not shared", {
+      ...HERE,
+      get: status.get,
+      why: formatList(unshared.map(baseName)),
+    });
+  }
   const edits = local.edits.filter((path) => isAtOrBelow(path, item));
   if (edits.length) {
     const names = item.kind === "folder" ? `: ${formatList(edits.map(baseName))}` : "";
     return attention(`Not published${names}`, { ...HERE, why: status.why || status.text });
   }
+  if (!item.entry && !status.text && item.file?.is_two_way && !local.row.sync_state) {
+    return { ...status, text: "Downloaded, not synced" };
+  }
   return status;
+}
+
+/** Whether Sync is the main action of a share: it is a two-way folder that this device does not sync as far as it may. */
+export function awaitsSync(group, file, { row, hasOwnFolder }) {
+  if (!group || group.is_key || !file?.is_two_way || hasOwnFolder) {
+    return false;
+  }
+  return canWrite(group) || !row?.sync_state;
 }
 
 /** Escape a name for a download pattern. Patterns use .gitignore syntax, relative to the shared folder. */
@@ -221,7 +241,7 @@ async function clearTransfers({ group }) {
 }
 
 /** Return the entries of a row's menu. `Menu` skips the falsy ones. */
-function menuOf({ item, local: { row }, status, group, onOpen, onGet }) {
+function menuOf({ item, local: { row }, status, group, onOpen, onGet, onSync }) {
   if (row?.is_group_lost && !item.entry) {
     return [{ text: `Clear the transfers of ${row.group}`, onClick: () => clearTransfers(row) }];
   }
@@ -253,6 +273,7 @@ function menuOf({ item, local: { row }, status, group, onOpen, onGet }) {
   return [
     status.hasConflict && { text: "Resolve the conflict…", onClick: () => location.assign(routeTo("sync")) },
     onOpen && item.kind !== "folder" && { text: "Open", onClick: () => onOpen(item) },
+    onSync && { text: "Sync…", onClick: onSync },
     status.get && file && { text: status.get, onClick: onGet },
     hasChanges(group, file, row) &&
       (isShare || item.mark === "changed") && {
@@ -310,6 +331,7 @@ export function Cells({ item, local, group, onOpen, hasCopies = true }) {
   const status = itemStatus(item, local);
   const onGet = () =>
     runSingleJob("Downloading", item, () => startDownload(file, entry ? [patternOf(entry)] : []));
+  const onSync = !entry && awaitsSync(group, file, local) && (() => showStartDialog(group, file));
   const open = file && group && onOpen;
   const name = html`<${Icon} name=${iconOf(item)}/><${SafeName}>${item.name}<//>`;
   const href =
@@ -329,13 +351,22 @@ export function Cells({ item, local, group, onOpen, hasCopies = true }) {
     return html`<span class="name" tabindex="-1">${name}</span>`;
   };
   const localIndicator = () => {
+    if (onSync && !status.isActive) {
+      return html`<button class="small sync" aria-label=${`Sync ${item.name}`} onClick=${onSync}>
+        <${Icon} name="sync"/><span class="wide-only">Sync</span></button>`;
+    }
     if (status.get && file) {
       return html`<button class="plain get" title=${status.get} aria-label=${`${status.get} ${item.name}`}
         onClick=${onGet}><${Icon} name="down"/></button>`;
     }
+    // The tick promises that an edit reaches the group, so a download has another icon.
+    if (status.isHere && local.row?.is_auto_published) {
+      return html`<span class="is-here state good" role="img" title="Synced"
+        aria-label=${`${item.name} is synced`}><${Icon} name="done"/></span>`;
+    }
     if (status.isHere) {
-      return html`<span class="is-here" role="img" title="On this device"
-        aria-label=${`${item.name} is on this device`}><${Icon} name="done"/></span>`;
+      return html`<span class="is-here" role="img" title="On this device. Your changes are not synced."
+        aria-label=${`${item.name} is on this device`}><${Icon} name="device"/></span>`;
     }
     if (status.part === undefined) {
       return null;
@@ -356,7 +387,7 @@ export function Cells({ item, local, group, onOpen, hasCopies = true }) {
     ${hasCopies && html`<td class="column-copies">${!entry && file?.copies && html`<${Copies} ...${file.copies}/>`}</td>`}
     <td class="column-here">${localIndicator()}</td>
     <td class="actions"><${Menu} label=${`Actions for ${item.name}`}
-      items=${menuOf({ item, local, status, group, onOpen: open, onGet })}/></td>`;
+      items=${menuOf({ item, local, status, group, onOpen: open, onGet, onSync })}/></td>`;
 }
 
 /** The number of devices that have all of a share. The trackers do not count the copies of single files in it. */

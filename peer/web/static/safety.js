@@ -26,6 +26,15 @@ const ANSWERS = {
   no: { text: "No", icon: "warning", tone: "waiting" },
 };
 
+/** Correct the answer about durability for files that only this device has. */
+function withUnshared(durability) {
+  const reason = "some files on this device are not shared";
+  if (durability.answer === "no") {
+    return { ...durability, reason: `${durability.reason}, and ${reason}` };
+  }
+  return { ...durability, answer: "no", reason, next_step: "Share them under Files." };
+}
+
 const offerDevice = async (group) =>
   (await isTabRecent()) &&
   showPrompt({
@@ -54,8 +63,11 @@ async function answerOffer(group, offer) {
   }
 }
 
-/** It is hidden from readers and access keys, who cannot act on it, and while there is nothing to lose or to approve. */
-export function Safety({ group, files }) {
+/**
+ * It is hidden from readers and access keys, who cannot act on it, and while there is nothing to lose or to approve.
+ * `hasUnshared` says that this device has files that the group lacks, about which the trackers know nothing.
+ */
+export function Safety({ group, files, hasUnshared }) {
   const { name, changes } = group;
   const isShown = canWrite(group) && files.length + group.approvals.length > 0;
   const [isOpen, setOpen] = useState(false);
@@ -80,9 +92,10 @@ export function Safety({ group, files }) {
     setOpen(false);
     run(() => offerDevice(name));
   };
+  const durability = report && (hasUnshared ? withUnshared(report.durability) : report.durability);
   const sentences = [
     error && `The safety of ${name} cannot be checked right now.`,
-    report && DURABILITY[report.durability.answer],
+    report && DURABILITY[durability.answer],
     report && AVAILABILITY[report.availability.answer],
     ownOffer && !ownOffer.is_approved && "This device's offer awaits approval.",
   ];
@@ -99,7 +112,7 @@ export function Safety({ group, files }) {
       isOpen &&
       html`<${Dialog} title=${`Safety of ${name}`} onClose=${() => setOpen(false)}>
       ${error && html`<${ErrorNote} error=${error}/>`}
-      ${report && html`<${Answers} report=${report} onOffer=${needsTracker && !device.is_operator && !ownOffer && offer}/>`}<//>`
+      ${report && html`<${Answers} report=${{ ...report, durability }} onOffer=${needsTracker && !device.is_operator && !ownOffer && offer}/>`}<//>`
     }`;
 }
 

@@ -5,7 +5,17 @@
 
 import { html, useState } from "/preact.js";
 import { callAction } from "/api.js";
-import { Dialog, ErrorNote, Icon, SafeName, iconOf, showPrompt, showToast, useAction } from "/components.js";
+import {
+  Dialog,
+  ErrorNote,
+  Icon,
+  SafeName,
+  iconOf,
+  showDialog,
+  showPrompt,
+  showToast,
+  useAction,
+} from "/components.js";
 import { formatList, formatSize, pluralize } from "/format.js";
 import { useQuery } from "/queries.js";
 import { canWrite } from "/roles.js";
@@ -122,14 +132,13 @@ export function SelectionDialog({ folder, files, onClose }) {
 }
 
 /**
- * Starts to sync the share `name`, or asks what to sync if that is "". `rows` and `synced` are as the `Group` view has
- * them, and `onDialog` opens another of its dialogs.
+ * Starts to sync the share `name`, or asks what to sync if that is "". `synced` lists the group's synced folders, and
+ * `onDialog` opens another dialog of the `Group` view.
  */
-export function SyncDialog({ group, name, files, rows, synced, defaultFolder, onDialog, onClose }) {
+export function SyncDialog({ group, name, files, synced, onDialog, onClose }) {
   const [chosen, setChosen] = useState(name || null);
   if (chosen !== null) {
-    return html`<${StartDialog} group=${group} name=${chosen} files=${files} defaultFolder=${defaultFolder}
-      existingPath=${rows.get(chosen)?.path} onClose=${onClose}/>`;
+    return html`<${StartDialog} group=${group} name=${chosen} files=${files} onClose=${onClose}/>`;
   }
   const isSynced = (share) => synced.some((folder) => folder.name === share);
   const folders = files
@@ -152,31 +161,52 @@ export function SyncDialog({ group, name, files, rows, synced, defaultFolder, on
     <div class="row"><button disabled=${isSynced("")} onClick=${() => setChosen("")}>Download everything…</button></div><//>`;
 }
 
-/** Starts to sync a group, or its share `name`. `existingPath` is this device's working copy of that share. */
-function StartDialog({ group, name, files, defaultFolder, existingPath, onClose }) {
+/**
+ * Start to sync a group, or its share `name`, and return true unless the user cancels. `path` defaults to the share's
+ * working copy, or else to its default directory. Ask first if unrelated files would be published.
+ */
+export async function startSync(
+  group,
+  name,
+  { path = "", publishes = canWrite(group), deselected = [] } = {},
+) {
+  const target = await callAction("ui.sync_target", { group: group.name, name, path });
+  const prompt = {
+    title: `Share everything in this folder with ${group.name}?`,
+    text: `The files that are already in ${target.path} are published, and every member who may write can edit them.`,
+    yes: "Sync both ways",
+  };
+  if (publishes && target.has_other_files && !(await showPrompt(prompt))) {
+    return false;
+  }
+  const { warnings } = await callAction("sync.add", {
+    shared: targetOf({ group: group.name, name }),
+    path: target.path,
+    mode: publishes ? "two-way" : "receive-only",
+    exclude: deselected.map(exactPattern),
+  });
+  showToast(warnings[0] ?? `Started to sync ${name || group.name}.`);
+  return true;
+}
+
+export const showStartDialog = (group, file) =>
+  showDialog(
+    (close) => html`<${StartDialog} group=${group} name=${file.name} files=${[file]} onClose=${close}/>`,
+  );
+
+/** Asks where and what to sync of a group, or of its share `name`. */
+function StartDialog({ group, name, files, onClose }) {
   const mayPublish = Boolean(name) && canWrite(group);
   const [publishes, setPublishes] = useState(mayPublish);
   const [deselected, setDeselected] = useState([]);
-  const [path, setPath] = useState(existingPath);
+  const [path, setPath] = useState("");
   const [isPicking, setPicking] = useState(false);
   const [busy, error, run] = useAction();
+  const target = useQuery("ui.sync_target", { group: group.name, name, path }, null, 0).data;
   const start = async () => {
-    const prompt = {
-      title: `Share everything in this folder with ${group.name}?`,
-      text: `Any files that are already in ${path} are published, and every member who may write can edit them.`,
-      yes: "Sync both ways",
-    };
-    if (path && publishes && !(await showPrompt(prompt))) {
-      return;
+    if (await startSync(group, name, { path, publishes, deselected })) {
+      onClose();
     }
-    const { warnings } = await callAction("sync.add", {
-      shared: targetOf({ group: group.name, name }),
-      path,
-      mode: publishes ? "two-way" : "receive-only",
-      exclude: deselected.map(exactPattern),
-    });
-    showToast(warnings[0] ?? `Started to sync ${name || group.name}.`);
-    onClose();
   };
   if (isPicking) {
     return html`<${FilePicker} title=${`Choose a folder to sync ${name || group.name} to`} confirmLabel="Sync to"
@@ -184,7 +214,7 @@ function StartDialog({ group, name, files, defaultFolder, existingPath, onClose 
       onClose=${() => setPicking(false)}/>`;
   }
   return html`<${Dialog} title=${`Sync ${name || group.name}`} onClose=${onClose}>
-    <p>The selected files, and new ones, are downloaded to <code>${path ?? ["~", defaultFolder, name].filter(Boolean).join("/")}</code></p>
+    <p>The selected files, and new ones, are downloaded to <code>${path || target?.path || "…"}</code></p>
     ${files.length > 0 && html`<${Tree} group=${group.name} name=${name} files=${files} deselected=${deselected} onChange=${setDeselected}/>`}
     ${
       mayPublish &&

@@ -257,9 +257,11 @@ export async function sharePath(target, { path, name, sync }) {
   });
 }
 
-/** Whether the user has local modifications that they could publish as a new version. */
-export const hasChanges = (group, file, row) =>
-  Boolean(group && file) && group.role !== "reader" && row?.state === "changed" && !row.is_auto_published;
+/** Whether the user has local modifications that they could publish as a new version. A two-way folder is synced instead. */
+export function hasChanges(group, file, row) {
+  const mayPublish = Boolean(group && file) && group.role !== "reader" && !file.is_two_way;
+  return mayPublish && row?.state === "changed" && !row.is_auto_published;
+}
 export const shareChanges = (group, file, row) =>
   sharePath({ group, files: [file] }, { path: row.path, name: file.name });
 

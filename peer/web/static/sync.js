@@ -39,6 +39,7 @@ const STATES = {
   sending: { tone: "moving", icon: "up", text: "Sending" },
   unsent: { tone: "", icon: "clock", text: "Others are offline" },
   partial: { tone: "waiting", icon: "warning", text: "Some files not synced" },
+  unshared: { tone: "waiting", icon: "warning", text: "Some files not shared" },
   skipped: { tone: "", icon: "close", text: "Not synced" },
   "up-to-date": { tone: "good", icon: "done", text: "Up to date" },
 };
@@ -94,8 +95,10 @@ function stateOf(folder) {
   return folder.sync_state === "up-to-date" && isSending(folder) ? "unsent" : folder.sync_state;
 }
 
-export function SyncState({ folders }) {
-  const state = Object.keys(STATES).find((candidate) => folders.map(stateOf).includes(candidate));
+/** The worst state of the `folders`. `unshared` lists the local files near them that nothing will publish. */
+export function SyncState({ folders, unshared }) {
+  const states = [...folders.map(stateOf), unshared.length > 0 && "unshared"];
+  const state = Object.keys(STATES).find((candidate) => states.includes(candidate));
   const { tone, icon, text } = STATES[state];
   const count = folders.flatMap((folder) =>
     folder.mode === "receive-only" ? [] : folder.unpublished,
@@ -105,8 +108,8 @@ export function SyncState({ folders }) {
   return html`<span class="sync-state state ${tone}"><${Icon} name=${icon}/>${waits ? `${text}: ${changes}` : text}</span>`;
 }
 
-/** `groups` is a Map of group documents, and `filesOf(group)` returns a group's shares. */
-export function SyncPanel({ folders, groups, filesOf, userHome }) {
+/** `groups` is a Map of group documents, `filesOf(group)` returns a group's shares, and `unsharedOf(group)` its unshared files. */
+export function SyncPanel({ folders, groups, filesOf, unsharedOf, userHome }) {
   const [busy, error, run, clearError] = useAction();
   const managed = folders.filter((folder) => !isProtected(folder));
   const arePaused = managed.every((folder) => folder.sync_state === "paused");
@@ -119,6 +122,7 @@ export function SyncPanel({ folders, groups, filesOf, userHome }) {
       (
         folder,
       ) => html`<${SyncedFolder} key=${`${folder.group}${folder.folder}`} folder=${folder} filesOf=${filesOf} userHome=${userHome}
+        unshared=${unsharedOf(folder.group).filter(({ path }) => `${path}/`.startsWith(`${folder.folder}/`))}
         members=${groups.get(folder.group)?.members ?? []}/>`,
     )}
     ${
@@ -127,7 +131,7 @@ export function SyncPanel({ folders, groups, filesOf, userHome }) {
     }`;
 }
 
-function SyncedFolder({ folder, members, filesOf, userHome }) {
+function SyncedFolder({ folder, members, filesOf, unshared, userHome }) {
   const [busy, error, run, clearError] = useAction();
   const [isChoosing, setChoosing] = useState(false);
   const { group, name, folder: path } = folder;
@@ -155,7 +159,7 @@ function SyncedFolder({ folder, members, filesOf, userHome }) {
     <div class="row"><${Icon} name=${isDirectory ? "folder" : "file"}/><div class="grow">
         <h2><a href=${folderRoute(group, name && isDirectory ? [name] : [])}><${SafeName}>${name ? `${group} › ${name}` : group}<//></a></h2>
         <p class="quiet">${path.startsWith(`${userHome}/`) ? `~${path.slice(userHome.length)}` : path}</p></div>
-      <span role="status"><${SyncState} folders=${[folder]}/></span></div>
+      <span role="status"><${SyncState} folders=${[folder]} unshared=${unshared}/></span></div>
     <${Items} folder=${folder} members=${members}/>
     <${Activity} folder=${folder}/>
     ${error && html`<${ErrorNote} error=${error} onClose=${clearError}/>`}

@@ -12,16 +12,12 @@ from matplotlib.figure import Figure
 
 from peer.settings import PublicLinkAddress
 from testkit.browser import ROOT, Browser, assert_accessible, take_screenshot
+from testkit.browser_steps import click
 from testkit.files import arrives, names, write
 from testkit.peers.devices import Devices
 from testkit.waiting import until
 
 pytestmark = pytest.mark.slow
-
-
-async def click(within: Any, *labels: str) -> None:
-    for label in labels:
-        await within.get_by_role("button", name=label, exact=True).click()
 
 
 async def choose(page: Any, row: str, item: str) -> Any:

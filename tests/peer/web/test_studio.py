@@ -20,6 +20,7 @@ from typing import Any
 import pytest
 
 from testkit.browser import Browser, assert_accessible, take_screenshot
+from testkit.browser_steps import click, create_invite, share_folder, submit_welcome_page
 from testkit.cli_users import Person
 from testkit.files import write
 from testkit.network.ports import free_base_port, free_ports
@@ -35,11 +36,6 @@ WAIT_SECONDS = 120
 
 def button(within: Any, name: str) -> Any:
     return within.get_by_role("button", name=name, exact=True)
-
-
-async def click(within: Any, *names: str) -> None:
-    for name in names:
-        await button(within, name).click()
 
 
 async def choose(page: Any, row: str, item: str) -> None:
@@ -79,9 +75,7 @@ class Desktop:
     async def set_up(self, browser: Browser, name: str, link: str = "") -> None:
         self.processes.append(self.person.start("ui", "--print"))
         await self._open(browser)
-        await self.page.get_by_label("Your name").fill(name)
-        await self.page.get_by_label("Invite link").fill(link)
-        await click(self.page, "Get started")
+        await submit_welcome_page(self.page, name, link)
         await self.page.get_by_role("navigation", name="Views").wait_for()
 
     async def _open(self, browser: Browser) -> None:
@@ -142,16 +136,10 @@ async def test_a_studio_needs_no_terminal(browser: Browser, desktops: list[Deskt
     await click(ana.page, "Create")
     await ana.page.get_by_text("Nothing is shared here yet").wait_for()
     assert await ana.page.get_by_role("group", name="Safety").count() == 0
-    await click(ana.page, "Share")
-    await ana.page.get_by_role("menuitem", name="A folder").click()
-    await click(ana.page.get_by_role("dialog"), "Campaign", "Share Campaign")
-    await ana.page.get_by_text("Campaign is shared.").wait_for()
+    await share_folder(ana.page, ana.campaign)
     for desktop, name in ((ben, "Ben"), (cho, "Cho")):
-        await click(ana.page, "Invite", "Create invite")
-        link = await ana.page.get_by_label("Link", exact=True).input_value()
-        await click(ana.page, "Done")
-        await desktop.set_up(browser, name, link)
-        await click(desktop.page, "Sync", "Campaign", "Start syncing")
+        await desktop.set_up(browser, name, await create_invite(ana.page))
+        await click(desktop.page, "Sync to this device")
     await until_content("first", ben.campaign / "brief.txt", cho.campaign / "brief.txt")
 
     def everywhere(name: str) -> list[Path]:
@@ -223,7 +211,7 @@ async def test_a_studio_needs_no_terminal(browser: Browser, desktops: list[Deskt
     assert ca_keys[0] != ca_keys[1] == ca_keys[2]
 
     await replacement.set_up(browser, "", link)
-    await click(replacement.page, "Sync", "Campaign", "Start syncing")
+    await click(replacement.page, "Sync to this device")
     await until_content("cover", replacement.campaign / "photos/cover.txt")
     await replacement.offer_itself()
     await click(ben.page, "Approve Ana/anas-new", "Approve and give full control")

@@ -9,6 +9,7 @@ from unittest.mock import Mock
 import pytest
 
 from testkit.browser import Browser, assert_accessible, take_screenshot
+from testkit.browser_steps import click
 from testkit.files import arrives, names, write
 from testkit.peers.devices import Devices, fast
 from testkit.trackers.in_memory import unreachable
@@ -24,11 +25,6 @@ PATIENT = fast(unavailable_seconds=60)
 def prompt_reports(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("peer.web.transfers.SYNCED_SECONDS", 0.2)
     monkeypatch.setattr("peer.web.transfers.PAUSE_SECONDS_MAX", 0.2)
-
-
-async def click(within: Any, *labels: str) -> None:
-    for label in labels:
-        await within.get_by_role("button", name=label, exact=True).click()
 
 
 async def until_title(page: Any, title: str) -> None:

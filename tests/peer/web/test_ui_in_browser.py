@@ -250,7 +250,7 @@ async def test_uploads_are_shared_and_an_existing_name_gets_a_new_version(
         await until_shared_from(ana, folder / name)
         (folder / name).write_text("my edit")
         await fails("integrity", ana.verify(f"boats/{name}"))  # Do not wait for the periodic check.
-        await page.get_by_role("row", name=name).get_by_text("Modified locally", exact=True).wait_for()
+        await page.get_by_role("row", name=name).get_by_text("Changes not shared", exact=True).wait_for()
     await choose(page, "b.txt", "Share my changes")
     await button(page, "Share the new version").click()
     await page.get_by_role("row", name="b.txt").get_by_text("7 B").wait_for()

@@ -1,0 +1,122 @@
+"""The web UI leads a member to sync, and names the local files that are not shared."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from testkit.browser import Browser, assert_accessible, take_screenshot
+from testkit.browser_steps import click
+from testkit.files import arrives, names, write
+from testkit.peers.devices import Devices
+from testkit.peers.web_ui import web_ui
+from testkit.waiting import eventually
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(autouse=True)
+def prompt_reports(monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in ("SYNCED_SECONDS", "OFFERS_SECONDS", "UNSHARED_SECONDS", "PAUSE_SECONDS_MAX"):
+        monkeypatch.setattr(f"peer.web.transfers.{name}", 0.3)
+    monkeypatch.setattr("peer.web.transfers.RESCAN_PAUSE_FACTOR", 1)
+
+
+async def test_edits_in_a_download_and_stray_files_are_named_and_shared(
+    devices: Devices, browser: Browser, home_folder: Path
+) -> None:
+    ana, ben = await devices.add("Ana"), await devices.add("Ben")
+    anas = write(home_folder / "anas", {"Brief.md": "first", "Logo/logo.svg": "logo"})
+    bens = home_folder / "Trimaran/boats"
+    await ana.sync.add("boats/Campaign", anas)
+    await ben.sync.add("boats/Plans", write(home_folder / "Plans", plan="plan"))
+    page = await browser.open(await ben.ui())
+    offer, unshared = (page.get_by_role("region", name=name) for name in ("Folders to sync", "Not shared"))
+    await offer.get_by_text("Sync Campaign to this device?").wait_for()
+    await page.get_by_label("Plans is synced").wait_for()
+    await assert_accessible(page)
+    await take_screenshot(page, "sync-offer")
+    await click(offer, "No thanks")
+
+    # Sync is the row's own button. A download is in its menu, and does not look like a synced folder.
+    await click(page, "Sync Campaign", "Close", "Actions for Campaign")
+    await page.get_by_role("menuitem", name="Download").click()
+    await page.get_by_role("row", name="Campaign").get_by_text("Downloaded, not synced").wait_for()
+    await page.get_by_role("link", name="Campaign").click()
+    await page.get_by_label("Brief.md is on this device").wait_for()
+    await page.get_by_text("Not synced", exact=True).wait_for()
+    write(bens / "Campaign", {"Brief.md": "Ben's edit", "Logo/new.svg": "new", ".DS_Store": "ignored"})
+    await unshared.get_by_text("your changes to Brief.md and new.svg").wait_for()
+    await page.get_by_role("row", name="Logo").get_by_text("Changes not shared").wait_for()
+
+    await page.get_by_role("link", name="boats", exact=True).first.click()
+    write(bens, {"Notes.txt": "notes", "Sketches/one.txt": "one", "Thumbs.db": "ignored"})
+    await eventually(unshared.get_by_role("listitem").count, lambda count: count == 3)
+    await page.get_by_role("link", name="Some files not shared").wait_for()
+    await page.get_by_text("Some files may have no second copy.").wait_for()
+    await assert_accessible(page)
+    await take_screenshot(page, "not-shared")
+    await click(page, "Safety")
+    await page.get_by_role("dialog").get_by_text("not shared").wait_for()
+    await click(page, "Close")
+
+    # The folder came from the group, so no dialog asks whether to share it.
+    await click(unshared, "Sync and share")
+    await arrives(anas / "Brief.md", "Ben's edit")
+    await arrives(anas / "Logo/new.svg", "new")
+    for name in ("Notes.txt", "Sketches"):
+        await click(unshared.get_by_role("listitem", name=name), "Share it")
+        await unshared.get_by_role("listitem", name=name).wait_for(state="detached")
+    await unshared.wait_for(state="detached")
+    for name in ("Campaign", "Sketches"):
+        await page.get_by_label(f"{name} is synced").wait_for()
+    assert {share.name for share in await ana.ls("boats")} == {"Campaign", "Plans", "Notes.txt", "Sketches"}
+
+    # A new folder is announced. Another member has chosen its name, so private files under that name need consent.
+    write(bens, {"Diary/monday.txt": "private"})
+    await ana.sync.add("boats/Diary", write(home_folder / "diary", ana="ana"))
+    await offer.get_by_text("Sync Diary to this device?").wait_for()
+    await click(offer, "Sync to this device")
+    await page.get_by_role("dialog", name="Share everything in this folder with boats?").wait_for()
+    await click(page, "Cancel", "No thanks")
+    await offer.wait_for(state="detached")
+    assert names(bens / "Diary") == {"monday.txt"}
+
+
+async def test_a_folder_is_offered_until_the_user_has_chosen(devices: Devices, home_folder: Path) -> None:
+    ana, ben = await devices.add("ana"), await devices.add("ben")
+    await ana.share(write(home_folder / "release", file="only its owner edits it"))
+    for name in ("declined", "stopped", "synced", "open"):
+        await ana.sync.add(f"boats/{name}", write(home_folder / name, file=name))
+    ids = {share.name: share.file_id for share in await ana.ls("boats")}
+    for name in ("stopped", "synced"):
+        await ben.sync.add(f"boats/{name}")
+    await ben.sync.remove("boats/stopped")
+    async with web_ui(ben) as page:
+        assert await page.document("offers/boats") == [ids["declined"], ids["open"]]
+        await page.ask("POST", "/api/do/ui.decline_sync", json={"share_ids": [ids["declined"]]})
+    await ben.restart()
+    async with web_ui(ben) as page:
+        assert await page.document("offers/boats") == [ids["open"]]
+
+
+async def test_only_work_that_nothing_publishes_is_unshared(devices: Devices, home_folder: Path) -> None:
+    ana, ben = await devices.add("ana"), await devices.add("ben")
+    await ana.share(write(home_folder / "site", index="index", old="old"))
+    await ben.sync.add("boats", home_folder / "everything")
+    await ben.sync.add("boats/site", home_folder / "deployed", mode="mirror")
+    await ben.get("boats/site", home_folder / "pruned")
+    await arrives(home_folder / "everything/site/index", "index")
+    (home_folder / "pruned/site/old").unlink()
+    (home_folder / "everything/empty").mkdir()
+    write(
+        home_folder,
+        {"everything/site/index": "edited", "everything/stray": "stray", "everything/.hidden": ""},
+    )
+    async with web_ui(ben) as page:
+        found = await page.document("unshared/boats", lambda items: len(items) >= 2)
+    assert {item["path"]: item["changes"] for item in found} == {
+        str(home_folder / "everything/site"): ["site/index"],
+        str(home_folder / "everything/stray"): [],
+    }
