@@ -1,7 +1,8 @@
-"""Desktop notifications for what needs the user: conflicts, questions, requests, and sync that is stuck.
+"""Desktop notifications for what needs the user: conflicts, questions, requests, new folders, and sync that is stuck.
 
 Notices are derived from the same reports that `status` shows, so no other part of the daemon knows about them, or can
-be delayed by the desktop. Each notice is shown once while it lasts, and once more after a restart.
+be delayed by the desktop. Each notice is shown once while it lasts, and once more after a restart. A new folder is
+announced only once.
 """
 
 from __future__ import annotations
@@ -23,10 +24,12 @@ from peer.home.saved_setting import SavedSetting
 from peer.paths import base_name
 from peer.rpc.admin import groups, tracker_offers
 from peer.rpc.host import Host
+from peer.rpc.shares import sync_offers
 from peer.rpc.shares.sync_devices import NO_SOURCE_CODES
 from peer.settings import Timings, notifications_enabled
 from peer.supervision.supervisor import Supervisor
 from peer.web.file_manager import open_url
+from state_machine.schema.names import is_key_user
 from trimaran.errors import TrimaranError
 from trimaran.formatting import printable
 from trimaran.reports import SyncFolder, SyncState
@@ -49,6 +52,7 @@ class Notice(NamedTuple):
     text: str
     route: str = "sync"  # The page of the web UI on which the user can act.
     is_stall: bool = False  # It is shown only once it has lasted `Timings.stuck_seconds`.
+    share_id: int = 0  # Set if it announces a two-way folder.
 
 
 def folder_notices(folder: SyncFolder) -> Iterator[Notice]:
@@ -94,6 +98,7 @@ class Notifications:
         self._failures = 0  # Consecutive failed attempts in that session.
         self._retry_at = 0.0
         self._requests: list[Notice] = []
+        self._groups: list[str] = []  # The user's groups, which are read together with the requests.
         self._requests_due_at = 0.0
 
     def requests_changed(self) -> None:
@@ -118,6 +123,7 @@ class Notifications:
                 self._requests = await asyncio.wait_for(self._read_requests(), REQUEST_SECONDS_MAX)
         folders = await (await self._host.current_session()).synced_folders()
         notices = [*self._requests, *(notice for folder in folders for notice in folder_notices(folder))]
+        notices += await self._new_folders()
 
         now = time.monotonic()
         self._first_seen = {notice.key: self._first_seen.get(notice.key, now) for notice in notices}
@@ -139,6 +145,9 @@ class Notifications:
         if await self._show(new):
             self._shown |= {notice.key: now for notice in new}
             self._failures = 0
+            if announced := [notice.share_id for notice in new if notice.share_id]:
+                with suppress(OSError):  # On a full disk, they are announced again after a restart.
+                    await sync_offers.add_ids(self._host, sync_offers.ANNOUNCED_SETTING, announced)
         else:  # The desktop may still be starting. An SSH session has a bus, but never a notification service.
             self._failures = min(self._failures + 1, DOUBLINGS_MAX)
             self._retry_at = now + quiet_seconds * 2**self._failures
@@ -154,12 +163,34 @@ class Notifications:
             os.environ[desktop.BUS_VARIABLE] = bus  # The library has no parameter for the address.
             self._notifier = None
 
+    async def _new_folders(self) -> list[Notice]:
+        """Return a notice for each two-way folder that is on offer, and has not been announced."""
+        engine = await self._host.engine()
+        if is_key_user(engine.signed_in_as):
+            return []
+        notices = []
+        for group in self._groups:
+            view = engine.agent.views.by_name(group)
+            if view is None or not view.is_loaded:
+                continue
+            heads = filter(sync_offers.is_two_way_folder, view.shares.values())
+            names = {head.share_id: head.name for head in heads}
+            offered = await sync_offers.open_offers(self._host, group, names)
+            if offered:
+                offered -= await sync_offers.saved_ids(self._host, sync_offers.ANNOUNCED_SETTING)
+            for share_id in sorted(offered):
+                text = f"{group} has a new folder, {names[share_id]}. You can sync it to this device."
+                route = f"group/{quote(group, safe='')}"
+                notices.append(Notice(("folder", str(share_id)), text, route, share_id=share_id))
+        return notices
+
     async def _read_requests(self) -> list[Notice]:
         found = [
             (request.group, f"{request.user} asks to join {request.group}.")
             for request in await groups.pending_join_requests(self._host)
         ]
         roles = {group.name: group.role for group in await groups.list_groups(self._host, own=True)}
+        self._groups = [group for group, role in roles.items() if role]
         for group, role in roles.items():
             approvals = await tracker_offers.pending_approvals(self._host, group, role)
             found += [(group, text) for text in approvals]

@@ -128,6 +128,25 @@ async def test_conflicts_are_grouped_and_ordinary_changes_are_silent(
     assert conflicts.endswith("And 2 more.") and "two devices" not in last
 
 
+async def test_a_new_two_way_folder_is_announced_once(
+    desktop: Desktop, devices: Devices, ana: Device, tmp_path: Path
+) -> None:
+    ben = await devices.add("ben")
+    await set_notifications(ben, "false")
+    await ana.sync.add("boats/anas", write(tmp_path / "anas", file="Ana syncs this already."))
+    await ben.share(write(tmp_path / "release", file="Only Ben edits this."))
+    await ben.sync.add("boats/site", write(tmp_path / "site", index="index"))
+    await desktop.until_shown("boats has a new folder, site.")
+    await ask_to_join(devices, "cho")
+    await desktop.until_shown("cho asks")  # The daemon has recorded the announcement before it sends this.
+
+    await ana.stop()
+    await ben.sync.add("boats/plans", write(tmp_path / "plans", plan="plan"))
+    await ana.start()
+    await desktop.until_shown("boats has a new folder, plans.")
+    assert "".join(desktop.bodies).count("new folder") == 2
+
+
 async def test_requests_are_escaped_and_a_click_opens_their_page(
     desktop: Desktop, devices: Devices, ana: Device, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
