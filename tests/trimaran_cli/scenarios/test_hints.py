@@ -150,6 +150,19 @@ def test_a_new_member_is_led_to_the_folder_that_the_group_edits(
     (link,) = re.findall(r"trimaran-join:\S+", output_of(ana, "invite", "create", "studio"))
     joined = output_of(person("eve"), "join", link, "--name", "eve")
     assert "To work in a folder together: trimaran sync add studio/site" in joined
+    assert "trimaran get" not in joined and "?" not in joined
+
+    # At a terminal, `join` asks. It leaves out a folder whose directory has the user's own files.
+    output_of(ana, "sync", "add", "studio/diary", str(write(tmp_path / "diary", monday="1")))
+    fay, fays = person("fay"), tmp_path / "fay.user/Trimaran/studio"
+    fay.variables["HOME"] = str(tmp_path / "fay.user")
+    write(fays / "diary", private="private")
+    invite = ana.answer("invite", "create", "studio")["link"]
+    assert f"Sync site (1 B) to {fays}?" in fay.on_terminal("join", invite, "--name", "fay", typed="y\n")
+    wait_until((fays / "site/index").exists, 60, "the synced folder")
+    assert [(folder["name"], folder["mode"]) for folder in fay.answer("sync", "list")] == [
+        ("site", "two-way")
+    ]
 
     # A share that was deleted on purpose is no problem that `status` should keep naming.
     output_of(ana, "sync", "remove", "studio/site")
