@@ -17,6 +17,7 @@ import {
   useAction,
 } from "/components.js";
 import { formatList, formatSize, pluralize } from "/format.js";
+import { HistoryBudget } from "/history_budget.js";
 import { useQuery } from "/queries.js";
 import { canWrite } from "/roles.js";
 import { FilePicker } from "/sharing.js";
@@ -220,6 +221,7 @@ function StartDialog({ group, name, files, onClose }) {
       mayPublish &&
       html`<label class="row"><input type="checkbox" checked=${publishes} onChange=${() => setPublishes(!publishes)}/>Publish my changes</label>`
     }
+    <${HistoryBudget}/>
     ${error && html`<${ErrorNote} error=${error}/>`}
     <div class="buttons"><button onClick=${() => setPicking(true)}>Another folder…</button>
       <button class="main" disabled=${busy} onClick=${() => run(start)}>Start syncing</button></div><//>`;

@@ -15,6 +15,8 @@ from testkit.waiting import eventually
 
 pytestmark = pytest.mark.slow
 
+HISTORY_NOTICE = "may take up to 50.0 MiB"
+
 
 @pytest.fixture(autouse=True)
 def prompt_reports(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -26,7 +28,7 @@ def prompt_reports(monkeypatch: pytest.MonkeyPatch) -> None:
 async def test_edits_in_a_download_and_stray_files_are_named_and_shared(
     devices: Devices, browser: Browser, home_folder: Path
 ) -> None:
-    ana, ben = await devices.add("Ana"), await devices.add("Ben")
+    ana, ben = await devices.add("Ana"), await devices.add("Ben", history_bytes=50 << 20)
     anas = write(home_folder / "anas", {"Brief.md": "first", "Logo/logo.svg": "logo"})
     bens = home_folder / "Trimaran/boats"
     await ana.sync.add("boats/Campaign", anas)
@@ -34,13 +36,18 @@ async def test_edits_in_a_download_and_stray_files_are_named_and_shared(
     page = await browser.open(await ben.ui())
     offer, unshared = (page.get_by_role("region", name=name) for name in ("Folders to sync", "Not shared"))
     await offer.get_by_text("Sync Campaign to this device?").wait_for()
+    await offer.get_by_text(HISTORY_NOTICE).wait_for()
     await page.get_by_label("Plans is synced").wait_for()
     await assert_accessible(page)
     await take_screenshot(page, "sync-offer")
     await click(offer, "No thanks")
+    for labels in (["Sync Campaign"], ["New folder"], ["Sync", "A folder on this device…"]):
+        await click(page, *labels)
+        await page.get_by_role("dialog").get_by_text(HISTORY_NOTICE).wait_for()
+        await click(page, "Close")
 
-    # Sync is the row's own button. A download is in its menu, and does not look like a synced folder.
-    await click(page, "Sync Campaign", "Close", "Actions for Campaign")
+    # A download is only in the row's menu, and does not look like a synced folder.
+    await click(page, "Actions for Campaign")
     await page.get_by_role("menuitem", name="Download").click()
     await page.get_by_role("row", name="Campaign").get_by_text("Downloaded, not synced").wait_for()
     await page.get_by_role("link", name="Campaign").click()
