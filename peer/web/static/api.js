@@ -160,12 +160,28 @@ export function uploadFile(group, folder, file, onProgress) {
   });
 }
 
+let isQuitting = false;
+
+/** Ask the daemon to exit. `subscribe` reports when it has done so. Throws an `ApiError`. */
+export async function quit() {
+  isQuitting = true;
+  try {
+    await callAction("ui.quit", {});
+  } catch (error) {
+    // The daemon may exit before it has responded.
+    if (error.code !== "peer-silent") {
+      isQuitting = false;
+      throw error;
+    }
+  }
+}
+
 /**
  * Read the server-sent events, and reconnect after failures until the token is rejected. This uses `fetch`,
  * because EventSource cannot send an Authorization header.
  *
  * `onChanges({put, gone}, isFirst)` receives each message; the first of a connection has all documents.
- * `onState` receives "connected", "disconnected" or "unauthorized".
+ * `onState` receives "connected", "disconnected", "unauthorized" or "quit".
  */
 export async function subscribe(onChanges, onState) {
   for (;;) {
@@ -205,6 +221,9 @@ export async function subscribe(onChanges, onState) {
       // The daemon stopped or went silent. It may come back, so retry below.
     }
     clearTimeout(watchdog);
+    if (isQuitting) {
+      return onState("quit");
+    }
     onState("disconnected");
     await new Promise((resolve) => setTimeout(resolve, RETRY_MS));
   }

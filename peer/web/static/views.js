@@ -1,7 +1,7 @@
 // The views that do not belong to a group: Transfers, Trackers, Settings, and New group.
 
 import { html, useState } from "/preact.js";
-import { callAction, withHints } from "/api.js";
+import { callAction, quit, withHints } from "/api.js";
 import { ErrorNote, SafeName, showPrompt, useAction } from "/components.js";
 import { Details } from "/details.js";
 import { Devices } from "/devices.js";
@@ -149,9 +149,20 @@ function DesktopSettings() {
     text,
   ) => html`<label class="row"><input type="checkbox" key=${Boolean(error)}
     defaultChecked=${isOn} onChange=${({ target }) => run(() => callAction(action, { enabled: target.checked }))}/>${text}</label>`;
+  const confirmAndQuit = () =>
+    showPrompt({
+      title: "Quit Trimaran?",
+      text: `This device stops syncing and sharing until you open Trimaran again${device.starts_at_login ? ", or next log in" : ""}.`,
+      note:
+        device.is_operator &&
+        html`<p class="note waiting">This device runs a tracker, so sync may pause for the other members too.</p>`,
+      yes: "Quit",
+      work: quit,
+    });
   return html`<section class="card"><h2>Desktop</h2>
     ${device && checkbox("ui.autostart", device.starts_at_login, "Start Trimaran when I log in")}
     ${device && checkbox("ui.notifications", device.notifies, "Notify me of conflicts, questions and requests")}
+    ${device && html`<div><button onClick=${confirmAndQuit}>Quit Trimaran</button></div>`}
     ${error && html`<${ErrorNote} error=${error} onClose=${clearError}/>`}</section>`;
 }
 

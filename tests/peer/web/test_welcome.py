@@ -19,13 +19,16 @@ from testkit.browser_steps import (
 )
 from testkit.cli_users import Person
 from testkit.files import arrives, write
+from testkit.waiting import until
+from trimaran.home import is_started, lock_holder
 
 pytestmark = pytest.mark.slow
 
 
 async def test_a_new_member_is_in_sync_after_three_clicks(browser: Browser, tmp_path: Path) -> None:
     ana, ben = (
-        Person(tmp_path / name, variables={"HOME": str(tmp_path / f"{name}.user")}) for name in ("ana", "ben")
+        Person(tmp_path / name, variables={"HOME": str(tmp_path / f"{name}.user"), "XDG_CONFIG_HOME": ""})
+        for name in ("ana", "ben")
     )
     anas_files, bens_files = tmp_path / "ana.user", tmp_path / "ben.user/Trimaran/crew"
     write(anas_files, {"Campaign/brief.txt": "first", "Invoices/may.txt": "paid"})
@@ -66,6 +69,19 @@ async def test_a_new_member_is_in_sync_after_three_clicks(browser: Browser, tmp_
         await click(bens, "Download holiday.mkv")
         await bens.get_by_label("holiday.mkv is on this device").wait_for()
         assert (bens_files / "holiday.mkv").read_bytes() == film.read_bytes()
+
+        # After Quit, the login service remains, and opening the web UI resumes the work.
+        await bens.get_by_role("link", name="Settings").click()
+        await click(bens, "Quit Trimaran")
+        await assert_accessible(bens)
+        await click(bens, "Quit")
+        await bens.get_by_role("heading", name="Trimaran has quit").wait_for()
+        await until(lambda: lock_holder(ben.home) is None, what="the daemon's exit")
+        assert list((tmp_path / "ben.user").glob(".config/systemd/user/*.service"))
+        write(anas_files, {"Invoices/june.txt": "due"})
+        ben.answer("ui", "--print")
+        await arrives(bens_files / "Invoices/june.txt", "due")
+        assert is_started(ben.home)
     finally:
         for person in (ana, ben):
             person.run("stop")
