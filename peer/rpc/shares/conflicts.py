@@ -123,15 +123,17 @@ def _reject_private(live: LiveCopy, conflict_copy: str) -> None:
         )
 
 
-async def change_files(host: Host, live: LiveCopy, change: Callable[[Trash], None], action: str) -> None:
+async def change_files(
+    host: Host, live: LiveCopy, change: Callable[[Trash], None], action: str, paths: list[str] | None = None
+) -> None:
     """Run `change` in a thread while no sync step writes to the working copy, and then scan the working copy.
 
-    `action` tells the log what the user has done.
+    `action` tells the log what the user has done. If the changed `paths` are given, only they are scanned.
     """
     engine = await host.engine()
     await live.in_thread(change, engine.trash)
     log.info("%s: the user has %s", subject_of(live.copy), action)
-    await engine.sync.scanner.scan(live)
+    await engine.sync.scanner.scan(live, paths)
 
 
 def keeping_private(live: LiveCopy, *changed: str) -> AbstractContextManager[None]:

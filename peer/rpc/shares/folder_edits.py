@@ -102,7 +102,7 @@ async def delete_file(host: Host, live: LiveCopy, path: str) -> None:
         with keeping_private(live, source), Tree(copy.parent) as tree:
             trash.put(copy, tree, source, row)
 
-    await change_files(host, live, delete, f"deleted {source!r} in the web UI")
+    await change_files(host, live, delete, f"deleted {source!r} in the web UI", [source])
 
 
 async def move_path(host: Host, live: LiveCopy, path: str, new_path: str) -> None:
@@ -151,7 +151,7 @@ async def move_path(host: Host, live: LiveCopy, path: str, new_path: str) -> Non
         except FileExistsError:
             raise _exists_error(new_path) from None
 
-    await change_files(host, live, move, f"moved {source!r} to {target!r} in the web UI")
+    await change_files(host, live, move, f"moved {source!r} to {target!r} in the web UI", [source, target])
 
 
 def _check_names(path: str) -> None:

@@ -7,7 +7,8 @@
 import { html, useMemo, useState } from "/preact.js";
 import { ApiError } from "/api.js";
 import { ErrorNote, Icon, SafeName, showToast } from "/components.js";
-import { NAMES_SHOWN, pluralize } from "/format.js";
+import { deleteEntries, mayEdit, moveEntries } from "/edit.js";
+import { NAMES_SHOWN, formatList, pluralize } from "/format.js";
 import { FileTable } from "/gallery.js";
 import { runJob, runSingleJob } from "/jobs.js";
 import { folderRoute, withSearch } from "/routes.js";
@@ -42,13 +43,15 @@ async function downloadPatterns(file, only) {
 const revisionOf = ({ row, gets }) => `${row?.state} ${row?.manifest_id} ${row?.reason} ${gets}`;
 
 /** Shows the bulk actions while rows are selected, and otherwise its children. */
-function SelectionBar({ selection, onGet, onRemove, children }) {
+function SelectionBar({ selection, onGet, onRemove, onMove, onDelete, children }) {
   if (!selection.count) {
     return html`<div class="bar quiet" role="status">${children}</div>`;
   }
   const clearAfter = (work) => async () => (await work()) && selection.clear();
   return html`<div class="bar chosen"><strong role="status">${selection.count.toLocaleString("en")} selected</strong>
     <button class="main" onClick=${clearAfter(onGet)}><${Icon} name="down"/>Download</button>
+    ${onMove && html`<button onClick=${clearAfter(onMove)}>Move…</button>`}
+    ${onDelete && html`<button class="danger" onClick=${clearAfter(onDelete)}>Delete</button>`}
     ${onRemove && html`<button class="danger" onClick=${clearAfter(onRemove)}>Remove</button>`}
     <button class="plain" onClick=${selection.clear}>Clear</button></div>`;
 }
@@ -159,6 +162,33 @@ function patternOfAll(path, search) {
   return `${folder}/**/*${[...search.normalize()].map(anyCase).join("")}*`;
 }
 
+/**
+ * Return the entries of the selected rows of a synced folder, without those inside another selected entry. Throws an
+ * `ApiError` if any of them cannot be changed on this device.
+ */
+async function editableEntries(source, selection, row) {
+  let items = [...selection.marked.values()];
+  if (selection.isAll) {
+    const all = await source.load(0, source.total);
+    if (all.length !== source.total) {
+      throw new ApiError({ message: "The list could not be read, or has just changed.", hint: "Try again." });
+    }
+    items = all.filter(selection.has);
+  }
+  const absent = items.filter((item) => !mayEdit(item, row)).map((item) => item.name);
+  if (absent.length) {
+    throw new ApiError({
+      message: `This device does not have all of ${formatList(absent)}. Nothing was changed.`,
+      hint: "Select only what is synced.",
+    });
+  }
+  // The results of a search can include both a folder and its files.
+  const paths = new Set(items.map((item) => item.entry.path));
+  const isNested = ({ path }) =>
+    path.split("/").some((_, depth, names) => paths.has(names.slice(0, depth).join("/")));
+  return items.map((item) => item.entry).filter((entry) => !isNested(entry));
+}
+
 /** A folder inside the current version of the share `file`. `path` lists the folder names below the share. */
 export function Folder({
   group,
@@ -190,6 +220,14 @@ export function Folder({
         isWhole ? [] : [patternOfAll(path, search), ...marked.map((pattern) => `!${pattern}`)],
       );
     });
+  const editSelected = (edit) => async () => {
+    let entries;
+    const isRead = await runSingleJob("Reading", file, async () => {
+      entries = await editableEntries(source, selection, local.row);
+    });
+    return isRead && edit(entries);
+  };
+  const isEditable = local.row?.is_auto_published && file.may_replace;
   const isGone = source.error?.code === "no-such-path";
   const placeholder = () => {
     if (source.isLoading) {
@@ -214,7 +252,8 @@ export function Folder({
       columns=${COLUMNS.filter((column) => column.name !== "copies")}
       cells=${(item) => html`<${Cells} item=${{ ...item, file }} hasCopies=${false} local=${local} group=${group} onOpen=${onOpen}/>`}>
       ${placeholder()}<//>
-    <${SelectionBar} selection=${selection} onGet=${downloadSelected}>
+    <${SelectionBar} selection=${selection} onGet=${downloadSelected}
+      onMove=${isEditable && editSelected(moveEntries)} onDelete=${isEditable && editSelected(deleteEntries)}>
       ${source.total > 0 && html`<span>${search ? `${source.total.toLocaleString("en")} found.` : pluralize(source.total, "item")}</span>`}
       ${status.tone && html`<span class=${`state ${status.tone}`}><${SafeName}>${file.name}<//>: ${status.text}</span>`}<//>`;
 }

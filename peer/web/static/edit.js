@@ -1,32 +1,34 @@
-// The dialogs that rename, move and delete an entry of a folder that this device syncs.
+// The dialogs that rename, move and delete entries of a folder that this device syncs.
 
 import { html, useState } from "/preact.js";
 import { callAction } from "/api.js";
-import {
-  Dialog,
-  ErrorNote,
-  Icon,
-  SafeName,
-  showDialog,
-  showPrompt,
-  showToast,
-  useAction,
-} from "/components.js";
-import { formatList } from "/format.js";
+import { Dialog, ErrorNote, Icon, SafeName, showDialog, showPrompt, showToast } from "/components.js";
+import { formatList, pluralize } from "/format.js";
+import { runJob } from "/jobs.js";
 import { useQuery } from "/queries.js";
 import { shareRef } from "/routes.js";
 
 const nameOf = (entry) => entry.path.split("/").pop();
 const parentsOf = (entry) => entry.path.split("/").slice(0, -1);
+const isIn = (entry, folder) => parentsOf(entry).join("/") === folder.join("/");
+const titleOf = (entries) => (entries.length === 1 ? nameOf(entries[0]) : pluralize(entries.length, "item"));
+const forEachEntry = (label, entries, work) =>
+  runJob(
+    label,
+    entries.map((entry) => ({ name: nameOf(entry), entry })),
+    ({ entry }) => work(entry),
+  );
 const move = ({ group, name, path }, parts) =>
   callAction("ui.move", { group, name, path, new_path: parts.join("/") });
 
-/** Name the files at or below an entry whose public links from this device end if the entry leaves its path. */
-function EndingLinks({ entry: { group, name, path } }) {
+/** Name the files at or below the entries whose public links from this device end if the entries leave their paths. */
+function EndingLinks({ entries }) {
+  const [{ group, name }] = entries;
   const { data: links = [] } = useQuery("links.list", {});
   const linked = links
     .filter((link) => !link.ended_at)
-    .filter((link) => link.group === group && link.name === name && `${link.path}/`.startsWith(`${path}/`))
+    .filter((link) => link.group === group && link.name === name)
+    .filter((link) => entries.some(({ path }) => `${link.path}/`.startsWith(`${path}/`)))
     .map(nameOf);
   const names = [...new Set(linked)];
   return (
@@ -38,61 +40,76 @@ function EndingLinks({ entry: { group, name, path } }) {
 export const renameEntry = (entry) =>
   showPrompt({
     title: `Rename ${nameOf(entry)}`,
-    note: html`<${EndingLinks} entry=${entry}/>`,
+    note: html`<${EndingLinks} entries=${[entry]}/>`,
     yes: "Rename",
     field: { label: "New name", value: nameOf(entry) },
     work: (typed) => typed === nameOf(entry) || move(entry, [...parentsOf(entry), typed.normalize()]),
   });
 
-export function deleteEntry(entry) {
-  const { group, name, path, kind } = entry;
-  return showPrompt({
-    title: `Delete ${nameOf(entry)}?`,
-    text: "It is deleted for everyone. You can restore it under Trash.",
-    note: html`<${EndingLinks} entry=${entry}/>`,
+/** Whether this device can rename, move and delete an item of a shared folder. `row` is the share's transfer. */
+export function mayEdit({ file, entry, mark }, row) {
+  const isOnDisk = entry?.kind === "file" ? Boolean(mark) : mark === "here";
+  return Boolean(isOnDisk && row?.is_auto_published && file.may_replace);
+}
+
+/** Ask for confirmation, and delete entries of one share. Resolves to whether all of them were deleted. */
+export async function deleteEntries(entries) {
+  const isOne = entries.length === 1;
+  const isConfirmed = await showPrompt({
+    title: `Delete ${titleOf(entries)}?`,
+    text: isOne
+      ? "It is deleted for everyone. You can restore it under Trash."
+      : html`<${SafeName}>${formatList(entries.map(nameOf))}<//> are deleted for everyone. You can restore them under Trash.`,
+    note: html`<${EndingLinks} entries=${entries}/>`,
     yes: "Delete",
     danger: true,
-    // A folder is deleted in the group, so that its ignored and unpublished files stay on this device.
-    work: () =>
-      kind === "file"
-        ? callAction("ui.delete_file", { group, name, path })
-        : callAction("client.rm", { shared: `${shareRef(entry)}/${path}` }),
   });
+  // A folder is deleted in the group, so that its ignored and unpublished files stay on this device. Folders come
+  // first, because their versions could otherwise conflict with the one that publishes the deleted files.
+  const ordered = entries.toSorted((a, b) => (a.kind === "file") - (b.kind === "file"));
+  const remove = ({ group, name, path, kind }) =>
+    kind === "file"
+      ? callAction("ui.delete_file", { group, name, path })
+      : callAction("client.rm", { shared: `${shareRef({ group, name })}/${path}` });
+  return isConfirmed && forEachEntry("Deleting", ordered, remove);
 }
 
-export const moveEntry = (entry) =>
-  showDialog((close) => html`<${MoveDialog} entry=${entry} onClose=${close}/>`);
+/** Ask for a folder, and move entries of one share there. Resolves to whether all of them were moved. */
+export async function moveEntries(entries) {
+  const target = await showDialog((close) => html`<${MoveDialog} entries=${entries} onClose=${close}/>`);
+  if (!target) {
+    return false;
+  }
+  const moving = entries.filter((entry) => !isIn(entry, target));
+  const isDone = await forEachEntry("Moving", moving, (entry) => move(entry, [...target, nameOf(entry)]));
+  if (isDone) {
+    showToast(`Moved ${titleOf(moving)} to ${target.at(-1) ?? entries[0].name}.`);
+  }
+  return isDone;
+}
 
-function MoveDialog({ entry, onClose }) {
-  const [target, setTarget] = useState(parentsOf(entry));
-  const [busy, error, run] = useAction();
-  const place = target.at(-1) ?? entry.name;
-  const submit = () =>
-    run(async () => {
-      await move(entry, [...target, nameOf(entry)]);
-      onClose();
-      showToast(`Moved ${nameOf(entry)} to ${place}.`);
-    });
-  return html`<${Dialog} title=${`Move ${nameOf(entry)}`} onClose=${onClose}>
+/** `onClose` gets the chosen folder, as the folder names below the share, or nothing. */
+function MoveDialog({ entries, onClose }) {
+  const [target, setTarget] = useState(parentsOf(entries[0]));
+  return html`<${Dialog} title=${`Move ${titleOf(entries)}`} onClose=${onClose}>
     <div class="row"><button class="plain" aria-label="Parent folder" disabled=${!target.length}
         onClick=${() => setTarget(target.slice(0, -1))}><${Icon} name="up"/></button>
-      <strong class="grow" role="status"><${SafeName}>${[entry.name, ...target].join(" › ")}<//></strong></div>
-    <${Subfolders} key=${target.join("/")} entry=${entry} parent=${target} onOpen=${setTarget}/>
-    <${EndingLinks} entry=${entry}/>
-    ${error && html`<${ErrorNote} error=${error}/>`}
+      <strong class="grow" role="status"><${SafeName}>${[entries[0].name, ...target].join(" › ")}<//></strong></div>
+    <${Subfolders} key=${target.join("/")} entries=${entries} parent=${target} onOpen=${setTarget}/>
+    <${EndingLinks} entries=${entries}/>
     <div class="buttons"><button onClick=${() => onClose()}>Cancel</button>
-      <button class="main" disabled=${busy || target.join("/") === parentsOf(entry).join("/")} onClick=${submit}>Move here</button></div><//>`;
+      <button class="main" disabled=${entries.every((entry) => isIn(entry, target))} onClick=${() => onClose(target)}>Move here</button></div><//>`;
 }
 
-/** The folders in `parent` to which `entry` can move. Those that this device does not sync are disabled. */
-function Subfolders({ entry, parent, onOpen }) {
-  const { data, error } = useQuery("ui.browse", { shared: [shareRef(entry), ...parent].join("/") });
+/** The folders in `parent` to which the `entries` can move. Those that this device does not sync are disabled. */
+function Subfolders({ entries, parent, onOpen }) {
+  const { data, error } = useQuery("ui.browse", { shared: [shareRef(entries[0]), ...parent].join("/") });
   if (error) {
     return html`<${ErrorNote} error=${error}/>`;
   }
   const folders = data?.entries
     .map((folder, index) => ({ ...folder, isHere: Boolean(data.marks[index]) }))
-    .filter((folder) => folder.kind === "folder" && folder.path !== entry.path);
+    .filter((folder) => folder.kind === "folder" && !entries.some(({ path }) => path === folder.path));
   const item = (folder) => html`<li key=${folder.path}><button class="plain" disabled=${!folder.isHere}
     onClick=${() => onOpen(folder.path.split("/"))}><${Icon} name="folder"/><${SafeName}>${nameOf(folder)}<//></button></li>`;
   return html`<ul class="tree" aria-label="Folders">${folders?.map(item)}

@@ -11,7 +11,7 @@
 import { html } from "/preact.js";
 import { callAction } from "/api.js";
 import { Icon, Menu, SafeName, iconOf, showPrompt, showToast, withoutCommands } from "/components.js";
-import { deleteEntry, moveEntry, renameEntry } from "/edit.js";
+import { deleteEntries, mayEdit, moveEntries, renameEntry } from "/edit.js";
 import { formatList, formatRate, formatSize, formatTime, formatTimeLeft, pluralize } from "/format.js";
 import { runSingleJob } from "/jobs.js";
 import { createPublicLink } from "/links.js";
@@ -265,11 +265,7 @@ function menuOf({ item, local: { row }, status, group, onOpen, onGet, onSync }) 
       showToast(`${file.name} was removed.`);
     }
   };
-  const mayEdit =
-    entry &&
-    (entry.kind === "file" ? isOnDisk : item.mark === "here") &&
-    row?.is_auto_published &&
-    file.may_replace;
+  const isEditable = mayEdit(item, row);
   return [
     status.hasConflict && { text: "Resolve the conflict…", onClick: () => location.assign(routeTo("sync")) },
     onOpen && item.kind !== "folder" && { text: "Open", onClick: () => onOpen(item) },
@@ -298,9 +294,9 @@ function menuOf({ item, local: { row }, status, group, onOpen, onGet, onSync }) 
         text: "Create a public link",
         onClick: () => createPublicLink(file, entry),
       },
-    mayEdit && { text: "Rename", onClick: () => renameEntry(entry) },
-    mayEdit && { text: "Move…", onClick: () => moveEntry(entry) },
-    mayEdit && { text: "Delete", danger: true, onClick: () => deleteEntry(entry) },
+    isEditable && { text: "Rename", onClick: () => renameEntry(entry) },
+    isEditable && { text: "Move…", onClick: () => moveEntries([entry]) },
+    isEditable && { text: "Delete", danger: true, onClick: () => deleteEntries([entry]) },
     isManaged && { text: "Rename", onClick: () => rename(file) },
     isManaged && {
       text: file.editors === "all" ? "Stop letting all members edit" : "Let all members edit",

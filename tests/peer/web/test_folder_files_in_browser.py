@@ -95,6 +95,38 @@ async def test_move_link_delete_and_restore(devices: Devices, browser: Browser, 
     await take_screenshot(page, "changes")
 
 
+async def test_move_and_delete_several_files(devices: Devices, browser: Browser, home_folder: Path) -> None:
+    ana, ben = await devices.add("Ana"), await devices.add("Ben")
+    files = dict.fromkeys(("a.txt", "b.txt", "c.txt", "Drafts/1.txt", "Final/b.txt", "Logo/a.svg"), "text")
+    anas, bens = write(home_folder / "anas", files | {"b.txt": "mine"}), home_folder / "bens"
+    await ana.sync.add("boats/Campaign", anas)
+    await ben.sync.add("boats/Campaign", bens)
+    page = await browser.open(await ana.ui())
+    await page.get_by_role("link", name="Campaign").click()
+    dialog = page.get_by_role("dialog")
+
+    # One file's name is taken in the target. It stays, and the others move.
+    for name in ("a.txt", "b.txt", "Logo"):
+        await page.get_by_role("row", name=name).get_by_role("checkbox").check()
+    await assert_accessible(page)
+    await click(page, "Move…")
+    await click(dialog, "Final", "Move here")
+    await page.get_by_text("b.txt: Final/b.txt exists already.").wait_for()
+    await click(page, "OK", "Clear")
+    await arrives(bens / "Final/a.txt", "text")
+    await arrives(bens / "Final/Logo/a.svg", "text")
+    assert (anas / "b.txt").read_text() == "mine" and (anas / "Final/b.txt").read_text() == "text"
+
+    await page.get_by_text("4 items").wait_for()
+    await page.get_by_label("Drafts is synced").wait_for()
+    await page.locator("thead").get_by_role("checkbox").check()
+    await page.get_by_role("row", name="Final").get_by_role("checkbox").uncheck()
+    await click(page, "Delete")
+    await dialog.get_by_text("Drafts, b.txt and c.txt are deleted for everyone.").wait_for()
+    await click(dialog, "Delete")
+    await until(lambda: names(bens) == names(anas) == {"Final"})
+
+
 async def test_search_the_trash(devices: Devices, browser: Browser, home_folder: Path) -> None:
     ana = await devices.add("ana")
     drafts = {f"draft-{number}": "text" for number in range(9)}
