@@ -139,6 +139,10 @@ class Exchange:
         self._http = http
         self._trusted_ca = trusted_ca
 
+    @property
+    def is_closed(self) -> bool:
+        return self._http.closed
+
     def open(
         self, url: str, request: Request, timeout: aiohttp.ClientTimeout, accept: str = "application/json"
     ) -> AbstractAsyncContextManager[aiohttp.ClientResponse]:

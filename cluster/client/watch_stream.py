@@ -31,7 +31,7 @@ from cluster.api.positions import POSITION_COMMENT
 from cluster.api.problems import HISTORY_GONE
 from cluster.api.types import Problem, WatchMessage
 from cluster.client.candidates import Candidates
-from cluster.client.errors import ApiProblem, HistoryGone
+from cluster.client.errors import ApiProblem, HistoryGone, Unavailable
 from cluster.client.http_exchange import (
     Exchange,
     Failed,
@@ -156,6 +156,12 @@ class WatchStream:
         # in which no tracker worked.
         while True:
             for url in self._candidates.ranked(self._clock()):
+                if (
+                    self._exchange.is_closed
+                ):  # For example, a changed setting has restarted the client's owner.
+                    raise Unavailable(
+                        "The connection to the trackers was closed.", hint="Start the watch again."
+                    )
                 self._has_heartbeat = False
                 try:
                     connect_seconds = self._candidates.connect_timeout_seconds(failed_rounds + 1)
