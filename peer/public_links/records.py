@@ -14,6 +14,7 @@ from peer.home.state_db import StateDatabase
 from peer.paths import base_name
 from peer.settings import PublicLinkAddress
 from state_machine.schema.timestamps import rfc3339
+from trimaran.network.addresses import is_local_url
 from trimaran.reports import Kind, Progress, PublicLinkInfo, State
 from trimaran.wall_clock import unix_ms
 
@@ -119,6 +120,7 @@ def describe(link: PublicLink, url: str, reason: str) -> PublicLinkInfo:
         made_by=link.made_by,
         made_at=rfc3339(link.made_ms),
         expires_at=rfc3339(link.expires_ms),
+        is_local=is_local_url(url),
         encrypted=url.startswith("https:"),
         fetched_bytes=link.fetched_bytes,
         reason=reason,

@@ -40,6 +40,7 @@ from peer.public_links import pages
 from peer.public_links.links import PublicLinks
 from peer.public_links.ranges import content_range, requested_range
 from peer.public_links.records import PublicLink
+from peer.router.port_mapping import PortMapping
 from peer.settings import PublicLinkAddress
 from peer.sharing.listener import SERVER_NAME, LimitedServer, connection_of
 from peer.sharing.uploads import Uploads, reset
@@ -48,6 +49,7 @@ from peer.swarm.swarm import Swarms
 from peer.tracker.local_addresses import LocalAddresses
 from trimaran.errors import TrimaranError, UsageError
 from trimaran.hints import command_line
+from trimaran.network.addresses import is_loopback, join_host_port
 from trimaran.tasks import KeyedLocks, finish_even_if_cancelled
 
 log = logging.getLogger("trimaran.peer.public_links")
@@ -77,6 +79,7 @@ class PublicLinkServer:
     _piece_threads: Executor
     _tasks: Supervisor
     _advertise: Sequence[str]  # The peer's configured public addresses.
+    _maps_port: bool  # The setting `map_port`.
 
     def __post_init__(self) -> None:
         self._lock = KeyedLocks()
@@ -85,6 +88,7 @@ class PublicLinkServer:
         self._http: LimitedServer | None = None
         self._start_lock = asyncio.Lock()
         self._port = 0
+        self._mapping: PortMapping | None = None
         self._links.on_change = self._abort_invalid_transfers
 
     # --- start and stop -------------------------------------------------------------------------
@@ -133,14 +137,26 @@ class PublicLinkServer:
             self._tasks.supervise(
                 "the reloading of the links' certificate", partial(_reload_certificate, http, address)
             )
+        # With a configured URL, a reverse proxy or a forwarded port leads here, and the plain port must stay private.
+        if self._maps_port and not address.url and not is_loopback(host.strip("[]")):
+            self._mapping = PortMapping(self._port, self._follow_router, "the public links")
+            self._tasks.supervise("the port mapping of the public links", self._mapping.run)
+            await self._mapping.renew()
+
+    def _follow_router(self, _address: str) -> None:
+        """Update the base URL after each renewal of the mapping, because the router's address may have changed."""
+        self._tasks.start(self.open())
 
     async def _save_address(self) -> None:
         """Save the port, which must stay stable, and the base URL, which depends on the current network."""
         address = self._links.address
         host = address.listen.rpartition(":")[0]
-        url = address.url  # Set by the user, or else derived from the first local address.
+        url = address.url  # Set by the user, or else derived from the router's or the first local address.
+        name = urlsplit(self._advertise[0]).hostname if self._advertise else None
+        if not url and self._mapping is not None and self._mapping.address:
+            external_host, external_port = self._mapping.address.split(":")
+            url = f"http://{join_host_port(name or external_host, int(external_port))}"
         if not url:
-            name = urlsplit(self._advertise[0]).hostname if self._advertise else None
             local = LocalAddresses("http", name or host.strip("[]"), self._port, lambda: [_INTERNET_URL])
             url = next(iter(await asyncio.to_thread(local.urls)), f"http://127.0.0.1:{self._port}")
         await self._links.save_address(replace(address, listen=f"{host}:{self._port}"), url)
@@ -154,6 +170,8 @@ class PublicLinkServer:
             reset(transport)
         if self._http is not None:
             await self._http.close_connections()
+        if self._mapping is not None:
+            await self._mapping.close()
         await self._links.stop()
 
     def _abort_invalid_transfers(self) -> None:

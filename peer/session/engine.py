@@ -202,6 +202,7 @@ class Engine:
             self.piece_threads,
             tasks,
             settings.advertise,
+            settings.map_port,
         )
         self.sync: SyncEngine = SyncEngine(
             agent,

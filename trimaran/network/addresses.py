@@ -81,3 +81,8 @@ def is_loopback(host: str) -> bool:
 
 def is_loopback_url(url: str) -> bool:
     return is_loopback(urlsplit(url).hostname or "")
+
+
+def is_local_url(url: str) -> bool:
+    """Return whether a URL works only on this device or in this network."""
+    return is_loopback_url(url) or is_private_url(url)

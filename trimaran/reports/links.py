@@ -35,6 +35,7 @@ class PublicLinkInfo(FrozenStruct):
     is_kept: bool = False
     # Set if the link has ended before its date. `reason` says why, and `url` is empty.
     ended_at: str | None = None
+    is_local: bool = False  # The URL has a private address, so it works only in this device's network.
     warnings: list[str] = []  # Only for a link that has just been created.
 
     @property
