@@ -3,8 +3,16 @@
 from __future__ import annotations
 
 import os
+import shlex
+import shutil
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
+
+import pytest
+
+from testkit.network_namespaces import LOOPBACK, Host
 
 ROOT = Path(__file__).parents[1]
 PICTURES = ROOT / "docs" / "pictures"
@@ -36,6 +44,27 @@ class Browser:
         # Chromium also logs every failed HTTP request. Tests cause those on purpose, so they are not errors.
         if message.type == "error" and not message.text.startswith("Failed to load resource"):
             self.faults.append(message.text)
+
+
+@asynccontextmanager
+async def running_browser(folder: Path, host: Host = LOOPBACK) -> AsyncIterator[Browser]:
+    """Run Chromium on a host, and assert afterwards that no page had an error. Its start script is saved in `folder`."""
+    # The headless shell is Chromium without the browser's own user interface, and needs half the CPU time.
+    chromium = shutil.which("chromium-headless-shell") or shutil.which("chromium")
+    if chromium is None:
+        pytest.skip("chromium is not installed")
+    if not AXE.exists():
+        pytest.skip("axe-core is not installed; `make test-slow` installs it")
+    playwright = pytest.importorskip("playwright.async_api", reason="playwright is not installed")
+    script = folder / f"chromium-{host.name}"
+    script.write_text(f'#!/bin/sh\nexec {shlex.join([*host.prefix, chromium])} "$@"\n')
+    script.chmod(0o755)
+    async with playwright.async_playwright() as driver:
+        running = await driver.chromium.launch(executable_path=script, args=["--no-sandbox"])
+        browser = Browser(running)
+        yield browser
+        await running.close()
+    assert browser.faults == []
 
 
 async def assert_accessible(page: Any) -> None:

@@ -48,6 +48,11 @@ async def set_notifications(host: Host, enabled: bool) -> None:
     await asyncio.to_thread(save_settings, primary_home(host.options.home_folder), notifications=enabled)
 
 
+async def set_map_port(host: Host, enabled: bool) -> None:
+    """Change the setting `map_port`. Return when the router has answered, and the home's tracker has its new address."""
+    await _change(host, {"map_port": "true" if enabled else "false"})
+
+
 async def _change(host: Host, changes: dict[str, str]) -> None:
     """Apply settings, and save them if that succeeds. Most settings restart the engine, but not the rate limits or the log level."""
     entries = {key: ConfigEntry(key, text or SETTINGS[key].default, "flag") for key, text in changes.items()}

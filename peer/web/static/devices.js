@@ -122,7 +122,7 @@ export function LostDeviceDialog({ user, onClose }) {
 function AddDeviceDialog({ me, onClose }) {
   const renderResult = (invite) => html`<${CopyField} text=${invite.link} label="Link"/>
     <p>Open Trimaran on the other device, or run <code>trimaran join</code>, and paste this link. It works once, until ${formatTime(invite.expires_at)}.</p>`;
-  return html`<${SecretDialog} title="Add a device" yes="Create invite" create=${() => callAction("invites.create", { device: true })}
+  return html`<${SecretDialog} title="Add a device" noun="invite" yes="Create invite" create=${() => callAction("invites.create", { device: true })}
       renderResult=${renderResult} onClose=${onClose}>
     <p>This invite logs in one more device as <strong>${me}</strong>, in all your groups. Do not give it to anyone else.</p><//>`;
 }

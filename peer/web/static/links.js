@@ -8,6 +8,7 @@ import { callAction, withHints } from "/api.js";
 import { CopyField, Dialog, highlightCommands, showDialog, showPrompt, showToast } from "/components.js";
 import { formatList, formatSize, formatTime, pluralize, shellQuote } from "/format.js";
 import { List, confirmAction, useActionWithOutcome, warningText } from "/lists.js";
+import { LocalOnlyNote, NetworkSwitch } from "/network.js";
 import { useQuery } from "/queries.js";
 import { isAdmin } from "/roles.js";
 import { shareRef } from "/routes.js";
@@ -28,11 +29,16 @@ const Warning = ({ text }) =>
 
 /**
  * A dialog that creates a secret from the form in `children`, and then displays it. `create` receives the
- * form's values, `renderResult` receives the result of `create`, and `yes` labels the submit button.
+ * form's values, `renderResult` receives the result of `create`, and `yes` labels the submit button. `noun` is
+ * "invite", "key" or "link".
  */
-export function SecretDialog({ title, yes, create, renderResult, onClose, children }) {
+export function SecretDialog({ title, noun, yes, create, renderResult, onClose, children }) {
   const [run, outcome, busy] = useActionWithOutcome();
   const [created, setCreated] = useState(null);
+  const [isSwitching, setSwitching] = useState(false);
+  const isForTracker = noun !== "link";
+  // The `warning` of an invite or a key says that it works only locally, with a remedy for the terminal.
+  const isLocal = created?.is_local || created?.warning;
   const submit = (event) => {
     event.preventDefault();
     const values = Object.fromEntries(new FormData(event.target));
@@ -40,9 +46,11 @@ export function SecretDialog({ title, yes, create, renderResult, onClose, childr
   };
   return html`<${Dialog} title=${title} onClose=${onClose}>${
     created
-      ? html`${renderResult(created)}<${Warning} text=${created.warning}/><div class="buttons"><button onClick=${() => onClose()}>Done</button></div>`
-      : html`<form onSubmit=${submit}>${children}${outcome}
-      <div class="buttons"><button class="main" disabled=${busy}>${yes}</button></div></form>`
+      ? html`${renderResult(created)}
+      ${isLocal && html`<${LocalOnlyNote} noun=${noun} isForTracker=${isForTracker} onBack=${() => setCreated(null)}/>`}
+      <div class="buttons"><button onClick=${() => onClose()}>Done</button></div>`
+      : html`<form onSubmit=${submit}>${children}<${NetworkSwitch} isForTracker=${isForTracker} onBusy=${setSwitching}/>${outcome}
+      <div class="buttons"><button class="main" disabled=${busy || isSwitching}>${yes}</button></div></form>`
   }<//>`;
 }
 
@@ -70,7 +78,7 @@ export function InviteDialog({ group, onClose }) {
         : "It works only for people who have an account on this cluster. New users first need an invite from the cluster's owner."
     }</p>`;
   };
-  return html`<${SecretDialog} title=${title} yes="Create invite" create=${create} renderResult=${renderResult} onClose=${onClose}>
+  return html`<${SecretDialog} title=${title} noun="invite" yes="Create invite" create=${create} renderResult=${renderResult} onClose=${onClose}>
     <div class="fields">
       <${Select} name="role" label="Role" options=${[["member", "Member: shares files"], ["reader", "Reader: only downloads"]]}/>
       <${Select} name="seconds" label="Valid for" options=${LIFETIMES}/></div>
@@ -124,7 +132,7 @@ function NewKeyDialog({ group, onClose }) {
       <code>trimaran ls ${shellQuote(group)}</code></p>
     <p class="quiet">The key is revoked if you stop being an admin, change your password,
       ${" "}or declare one of your devices lost.</p>`;
-  return html`<${SecretDialog} title=${`New access key to ${group}`} yes="Create key" create=${create} renderResult=${renderResult} onClose=${onClose}>
+  return html`<${SecretDialog} title=${`New access key to ${group}`} noun="key" yes="Create key" create=${create} renderResult=${renderResult} onClose=${onClose}>
     <label>Name<input name="name" required autofocus maxlength="32" autocomplete="off" placeholder="servers"/></label>
     <div class="fields"><${Select} name="access" label="Permissions" options=${[["read", "Read"], ["write", "Read and write"]]}/>
       <${Select} name="seconds" label="Expires"
@@ -173,7 +181,19 @@ export function AccessKeys({ group: { name: group, changes } }) {
     ${isCreating && html`<${NewKeyDialog} group=${group} onClose=${() => setCreating(false)}/>`}<//>`;
 }
 
-export function createPublicLink(file, entry) {
+const confirmEnablingLinks = (group) =>
+  showPrompt({
+    title: "Enable public links?",
+    yes: "Enable",
+    text: `Every member can then share files of ${group} with people outside it.`,
+    work: () => callAction("groups.config", { group, changes: { public_links: true } }),
+  });
+
+/** Show the dialog that creates a public link. If the group has disabled them, first ask its owner to enable them. */
+export async function createPublicLink(group, file, entry) {
+  if (!group.public_links && !(await confirmEnablingLinks(group.name))) {
+    return;
+  }
   const shared = entry ? `${shareRef(file)}/${entry.path}` : shareRef(file);
   const name = shared.split("/").pop();
   const create = ({ seconds }) =>
@@ -184,18 +204,17 @@ export function createPublicLink(file, entry) {
       }),
     );
   const renderResult = (created) => html`<${CopyField} text=${created.url} label="Link"/>
-    <p>Anyone with this link can download <bdi>${name}</bdi> until ${formatTime(created.expires_at)}. You can revoke it under People.</p>
+    <p>Anyone ${created.is_local ? "in your network " : ""}with this link can download <bdi>${name}</bdi> until ${formatTime(created.expires_at)}. You can revoke it under People.</p>
     <p>It serves version ${created.version}, even after a later change.</p>
     <${Warning} text=${created.warnings.join(" ")}/>
     <${Warning} text=${!created.is_kept && "This device could not keep a copy, so the link stops working if that version is overwritten."}/>
     <${Warning} text=${!created.encrypted && "The connection is not encrypted: others on the network can read the link and the file."}/>`;
   return showDialog((close) => {
-    return html`<${SecretDialog} title=${`Public link to ${name}`} yes="Create link" create=${create} renderResult=${renderResult}
+    return html`<${SecretDialog} title=${`Public link to ${name}`} noun="link" yes="Create link" create=${create} renderResult=${renderResult}
       onClose=${close}>
     <p>Anyone with the link can download the current version of this ${(entry ?? file).kind}
       ${" "}without an account. The link reveals this device's address.</p>
-    <p class="quiet">This device serves the link, so it must be online and reachable.
-      ${" "}Often it is reachable only from your own network.</p>
+    <p class="quiet">This device serves the link, so it must stay online.</p>
     <${Select} name="seconds" label="Valid for" options=${LIFETIMES}/><//>`;
   });
 }
@@ -205,20 +224,14 @@ export function PublicLinks({ group: { name: group, role, owner, changes, public
   const [run, outcome] = useActionWithOutcome();
   const { data: links, error } = useQuery("links.list", {}, changes);
   const isKnown = isAllowed !== undefined; // The setting is unknown while no tracker is reachable.
-  const toggle = async () => {
-    const agreed = await (isAllowed
-      ? confirmAction({
-          title: "Disable public links?",
-          yes: "Disable",
-          text: [`All members' public links to ${group} are permanently revoked.`],
-        })
-      : showPrompt({
-          title: "Enable public links?",
-          yes: "Enable",
-          text: `Every member can then share files of ${group} with people outside it.`,
-        }));
+  const disable = async () => {
+    const agreed = await confirmAction({
+      title: "Disable public links?",
+      yes: "Disable",
+      text: [`All members' public links to ${group} are permanently revoked.`],
+    });
     if (agreed) {
-      await callAction("groups.config", { group, changes: { public_links: !isAllowed } });
+      await callAction("groups.config", { group, changes: { public_links: false } });
     }
   };
   const rows = isKnown
@@ -232,7 +245,7 @@ export function PublicLinks({ group: { name: group, role, owner, changes, public
             link.is_outdated ? warningText(`${link.version} (outdated)`) : link.version || "",
             link.reason
               ? warningText(link.ended_at ? `Ended: ${link.reason}` : link.reason)
-              : formatTime(link.expires_at),
+              : `${formatTime(link.expires_at)}${link.is_local ? "; only in your network" : ""}`,
             formatSize(link.fetched_bytes),
           ],
           items: [
@@ -252,7 +265,7 @@ export function PublicLinks({ group: { name: group, role, owner, changes, public
   const button =
     isKnown &&
     role === "owner" &&
-    html`<button onClick=${() => run(toggle)}>${isAllowed ? "Disable" : "Enable"} public links</button>`;
+    html`<button onClick=${() => run(isAllowed ? disable : () => confirmEnablingLinks(group))}>${isAllowed ? "Disable" : "Enable"} public links</button>`;
   return html`<${List} title="Public links" columns=${["File", "Version", "Expires", "Downloaded"]} rows=${rows} error=${error} button=${button}
     outcome=${outcome}
     empty=${

@@ -256,7 +256,10 @@ function menuOf({ item, local: { row }, status, group, onOpen, onGet, onSync }) 
   const isManaged = isShare && group && file?.may_manage;
   const isStopped = ["paused", "failed"].includes(row?.state);
   const isOnDisk = isShare ? status.isHere || row?.state === "complete" : item.mark;
-  const mayLink = (isShare || entry.kind === "file") && file && group?.public_links && canWrite(group);
+  // `public_links` is undefined while no tracker is reachable.
+  const mayEnableLinks = group?.public_links === false && group.role === "owner";
+  const mayLink =
+    (isShare || entry.kind === "file") && file && (group?.public_links || mayEnableLinks) && canWrite(group);
   const confirmAndRemove = async () => {
     if (!(await confirmRemoval(group, [file]))) {
       return;
@@ -292,7 +295,7 @@ function menuOf({ item, local: { row }, status, group, onOpen, onGet, onSync }) 
       status.isHere &&
       (isShare ? row?.state : item.mark) !== "changed" && {
         text: "Create a public link",
-        onClick: () => createPublicLink(file, entry),
+        onClick: () => createPublicLink(group, file, entry),
       },
     isEditable && { text: "Rename", onClick: () => renameEntry(entry) },
     isEditable && { text: "Move…", onClick: () => moveEntries([entry]) },

@@ -6,6 +6,7 @@ import { ErrorNote, SafeName, showPrompt, useAction } from "/components.js";
 import { Details } from "/details.js";
 import { Devices } from "/devices.js";
 import { pluralize } from "/format.js";
+import { NetworkSwitch } from "/network.js";
 import { formatUser } from "/roles.js";
 import { useQuery } from "/queries.js";
 import { COLUMNS, Cells, shareStatus } from "/rows.js";
@@ -195,7 +196,8 @@ export function Settings({ limits, me, reachability }) {
       }</div>
       ${error && html`<${ErrorNote} error=${error} onClose=${clearError}/>`}</form>
     <${DesktopSettings}/><${Devices} me=${me}/>
-    ${reachability && html`<section class="card"><h2>Connections</h2><p>${reachability}</p></section>`}
+    <section class="card"><h2>Connections</h2><${NetworkSwitch}/>
+      ${reachability && html`<p class="quiet">${reachability}</p>`}</section>
     <section class="card"><h2>Account</h2>
       <p>You are logged in as <strong>${formatUser(me)}</strong>. To set a password, run in a terminal: <code>trimaran passwd</code></p></section>
     <section class="card"><h2>Files</h2>

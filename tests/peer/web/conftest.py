@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import shutil
 from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
 
-from testkit.browser import AXE, Browser
+from testkit.browser import Browser, running_browser
 from testkit.network.ports import free_ports
 
 
@@ -21,22 +20,13 @@ def own_page_port(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture
-async def browser(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Browser]:
+async def browser(
+    monkeypatch: pytest.MonkeyPatch, tmp_path_factory: pytest.TempPathFactory
+) -> AsyncIterator[Browser]:
     # Each check reads the kernel's table of all sockets. test_http_api.py covers it, and real daemons still run it.
     monkeypatch.setattr("peer.web.site.is_same_user", lambda *_: True)
-    # The headless shell is Chromium without the browser's own user interface, and needs half the CPU time.
-    chromium = shutil.which("chromium-headless-shell") or shutil.which("chromium")
-    if chromium is None:
-        pytest.skip("chromium is not installed")
-    if not AXE.exists():
-        pytest.skip("axe-core is not installed; `make test-slow` installs it")
-    playwright = pytest.importorskip("playwright.async_api", reason="playwright is not installed")
-    async with playwright.async_playwright() as driver:
-        running = await driver.chromium.launch(executable_path=chromium, args=["--no-sandbox"])
-        browser = Browser(running)
-        yield browser
-        await running.close()
-    assert browser.faults == []
+    async with running_browser(tmp_path_factory.mktemp("browser")) as running:
+        yield running
 
 
 @pytest.fixture(autouse=True)

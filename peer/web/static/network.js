@@ -1,0 +1,65 @@
+// The switch that asks the router to forward this device's ports, and the note beside a link that works only locally.
+
+import { html, useState } from "/preact.js";
+import { callAction } from "/api.js";
+import { ErrorNote, useAction } from "/components.js";
+import { useQuery } from "/queries.js";
+
+const SWITCH_LABEL = "Allow connections from other networks";
+
+function RouterStatus({ device }) {
+  if (!device.maps_ports) {
+    return html`<p class="quiet">Trimaran then asks your router to let teammates reach this device from the internet.
+      ${" "}They still need an invite.</p>`;
+  }
+  if (device.external_address) {
+    return html`<p class="state good">Your router lets others reach this device.</p>`;
+  }
+  return html`<div class="note waiting"><span><strong>Your router does not let others reach this device.</strong>
+    ${" "}Turn on UPnP in the router's settings; Trimaran keeps trying. If that is not possible, a device in another
+    ${" "}network must accept the connections. ${device.router_report}</span></div>`;
+}
+
+/**
+ * The checkbox for the setting `map_port`, with the router's answer. With `isForTracker`, it is shown only if this
+ * device runs a tracker, because only a tracker's address goes into an invite. `onBusy` receives whether a
+ * change is in progress.
+ */
+export function NetworkSwitch({ isForTracker = false, onBusy = () => {} }) {
+  const [busy, error, run, clearError] = useAction();
+  const [changed, setChanged] = useState(null); // The state after a change, until the query has caught up.
+  const queried = useQuery(!busy && "ui.device", {}).data;
+  const device = queried ?? changed;
+  if (!device || (isForTracker && !device.is_operator)) {
+    return null;
+  }
+  const toggle = async ({ target: { checked } }) => {
+    setChanged({ ...device, maps_ports: checked });
+    onBusy(true);
+    await run(async () => {
+      await callAction("ui.map_port", { enabled: checked });
+      setChanged(await callAction("ui.device", {}));
+    });
+    onBusy(false);
+  };
+  return html`<label class="row"><input type="checkbox" role="switch" checked=${device.maps_ports} aria-disabled=${busy}
+      onClick=${(event) => busy && event.preventDefault()} onChange=${toggle}/>${SWITCH_LABEL}</label>
+    <div role="status" aria-busy=${busy}>${busy ? html`<p class="quiet">Asking your router…</p>` : html`<${RouterStatus} device=${device}/>`}</div>
+    ${error && html`<${ErrorNote} error=${error} onClose=${clearError}/>`}`;
+}
+
+/**
+ * Says that a new invite, key or link works only in one network. `noun` names it, and `isForTracker` is as for
+ * `NetworkSwitch`. `onBack` returns to the form, which has the switch.
+ */
+export function LocalOnlyNote({ noun, isForTracker, onBack }) {
+  const device = useQuery("ui.device", {}, null, 0).data;
+  const isSwitchHere = !isForTracker || device?.is_operator;
+  return html`<div class="note waiting" role="alert">${
+    isSwitchHere
+      ? html`<span class="grow">This ${noun} works only in your own network, such as your office or home.</span>
+        <button onClick=${onBack}>Make one that works anywhere</button>`
+      : html`<span>This ${noun} works only in your team's network. For other places, the person whose device runs the
+        ${" "}tracker must first turn on “${SWITCH_LABEL}” in Settings.</span>`
+  }</div>`;
+}
