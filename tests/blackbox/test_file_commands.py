@@ -88,6 +88,17 @@ def test_a_skipped_secret_names_the_options_and_no_skipped_share(ana: Person, tm
         assert (ana.answer("sync", "list")[0]["sync_state"] == "paused") == is_paused
 
 
+@pytest.mark.parametrize("mode", ["two-way", "receive-only"])
+def test_sync_add_says_how_much_space_the_history_may_take(ana: Person, tmp_path: Path, mode: str) -> None:
+    (folder := tmp_path / "folder").mkdir()
+    (folder / "poster").write_text("first")
+    ana.answer("config", "history_size", "50M")
+    command = ("sync", "add", "crew/campaign", str(folder), "--mode", mode)
+    assert "history of all folders may take up to 50.0 MiB" in ana.run(*command).stderr
+    assert ana.answer(*command)["history_budget_bytes"] == 50 << 20
+    assert "history" not in ana.run(*command, "--quiet").stderr
+
+
 def test_a_file_that_is_not_in_the_trash_may_be_in_the_history(ana: Person, tmp_path: Path) -> None:
     assert "trimaran restore GROUP/NAME@N/PATH" in ana.run("trash", "restore", str(tmp_path / "gone")).stderr
 

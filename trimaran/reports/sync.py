@@ -203,6 +203,8 @@ class SyncFolder(FolderOptions, FolderKind):
     command_runs_for: str | None = None  # The share for which the hook is running.
     command_failures: list[SkippedShare] = []  # The shares for which the hook failed and will be retried.
     unlisted_reason: str = ""  # Why `rollout` does not list this device.
+    # The space that the history of all folders may take on this device. Set only by `sync.add`.
+    history_budget_bytes: int = 0
 
 
 class DeviceSyncStatus(Device):

@@ -158,7 +158,9 @@ def test_a_new_member_is_led_to_the_folder_that_the_group_edits(
     fay.variables["HOME"] = str(tmp_path / "fay.user")
     write(fays / "diary", private="private")
     invite = ana.answer("invite", "create", "studio")["link"]
-    assert f"Sync site (1 B) to {fays}?" in fay.on_terminal("join", invite, "--name", "fay", typed="y\n")
+    shown = fay.on_terminal("join", invite, "--name", "fay", typed="y\n")
+    assert f"Sync site (1 B) to {fays}?" in shown
+    assert shown.count("The history of all folders may take up to") == 1
     wait_until((fays / "site/index").exists, 60, "the synced folder")
     assert [(folder["name"], folder["mode"]) for folder in fay.answer("sync", "list")] == [
         ("site", "two-way")
