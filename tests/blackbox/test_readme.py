@@ -28,6 +28,18 @@ def block_of(heading: str) -> str:
 
 
 @pytest.mark.slow
+def test_the_first_command_opens_the_web_ui(tmp_path: Path) -> None:
+    first_block = README.split("```sh\n")[1].split("```")[0]
+    (line,) = re.findall(r"^trimaran (.*)", first_block, re.MULTILINE)
+    # Without a screen, the command opens no browser.
+    ana = Person(tmp_path / "home", variables={"HOME": str(tmp_path), "DISPLAY": "", "WAYLAND_DISPLAY": ""})
+    try:
+        assert ana.answer(*shlex.split(line, comments=True))["address"].startswith("http://")
+    finally:
+        ana.run("stop")
+
+
+@pytest.mark.slow
 def test_team_example_transfers_a_folder_and_rejects_uninvited_users(tmp_path: Path) -> None:
     lines = block_of("A team").replace("holiday.mkv", "docs").splitlines()
     start, share, invite, join, get = (
