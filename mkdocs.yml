@@ -1,6 +1,6 @@
 # The manual as a static site. `make docs` builds it into build/manual.
 site_name: Trimaran
-site_description: Peer-to-peer group file sharing on a fault-tolerant, Raft-replicated tracker cluster.
+site_description: Peer-to-peer file sharing and folder sync on a fault-tolerant, Raft-replicated tracker cluster.
 site_dir: build/manual
 strict: true
 hooks: [docs/mkdocs_hooks.py]
@@ -20,14 +20,21 @@ validation:
 theme:
   name: material
   font: false
-  features: [content.code.copy, navigation.footer, navigation.sections, search.highlight, toc.follow]
+  logo: peer/web/static/icon.svg # docs/mkdocs_hooks.py adds it to the site.
+  favicon: peer/web/static/icon.svg
+  features: [content.code.copy, navigation.footer, navigation.sections, navigation.tabs, search.highlight, toc.follow]
   palette:
     - media: "(prefers-color-scheme: light)"
       scheme: default
+      primary: custom
+      accent: custom
       toggle: {icon: material/weather-night, name: Switch to dark mode}
     - media: "(prefers-color-scheme: dark)"
       scheme: slate
+      primary: custom
+      accent: custom
       toggle: {icon: material/weather-sunny, name: Switch to light mode}
+extra_css: [assets/manual.css]
 extra:
   polyfills: [assets/iframe-worker.js] # The offline plugin would otherwise load it from a CDN.
 
@@ -60,65 +67,77 @@ markdown_extensions:
       permalink: true
 
 nav:
-  - Overview: index.md
-  - Install: guides/install.md
-  - Tutorial: tutorial.md
-  - troubleshooting.md
-  - Work with files:
-      - guides/share.md
-      - guides/sync.md
-      - guides/replicas.md
-      - guides/pipes.md
-      - guides/links.md
-      - guides/web-ui.md
-  - Manage access:
-      - guides/members.md
-      - guides/devices.md
-      - guides/nat.md
-      - guides/leave.md
-  - Deploy and operate:
-      - guides/upgrade.md
-      - guides/models.md
-      - guides/fleets.md
-      - guides/ci.md
-      - guides/cluster.md
-      - guides/containers.md
-      - guides/monitoring.md
-      - guides/backup.md
-      - guides/certificates.md
-  - Concepts:
-      - concepts/peers.md
-      - concepts/trackers.md
-      - concepts/permissions.md
-      - concepts/raft.md
-      - SECURITY.md
+  - Home: index.md
+  - User guide:
+      - Get started:
+          - Install: guides/install.md
+          - Tutorial: tutorial.md
+          - troubleshooting.md
+      - Work with files:
+          - guides/web-ui.md
+          - guides/sync.md
+          - guides/share.md
+          - guides/replicas.md
+          - guides/links.md
+          - guides/pipes.md
+      - Manage your team:
+          - guides/members.md
+          - guides/devices.md
+          - guides/nat.md
+          - guides/upgrade.md
+          - guides/leave.md
+      - Concepts:
+          - concepts/peers.md
+          - concepts/trackers.md
+          - concepts/permissions.md
+          - SECURITY.md
+  - Operations:
+      - Run trackers:
+          - guides/cluster.md
+          - guides/containers.md
+          - guides/monitoring.md
+          - guides/backup.md
+          - guides/certificates.md
+      - Ship models and builds:
+          - guides/models.md
+          - guides/fleets.md
+          - guides/ci.md
   - Reference:
-      - reference/cli.md
-      - reference/settings.md
-      - reference/json.md
-      - reference/shares.md
-      - reference/sync.md
-      - reference/replicas.md
-      - reference/links.md
-      - reference/web-ui.md
-      - reference/network.md
-      - reference/ignore.md
-      - reference/exit-codes.md
-      - reference/python.md
-      - reference/python-api.md
-      - reference/python-results.md
-      - reference/fsspec.md
-      - reference/tracker-settings.md
-      - reference/http.md
-      - reference/problems.md
-      - reference/limits.md
-      - reference/kill-points.md
-      - reference/peer-protocol.md
-      - benchmarks.md
-      - glossary.md
+      - Command line:
+          - reference/cli.md
+          - reference/settings.md
+          - reference/json.md
+          - reference/exit-codes.md
+      - Rules:
+          - reference/shares.md
+          - reference/sync.md
+          - reference/ignore.md
+          - reference/replicas.md
+          - reference/links.md
+          - reference/web-ui.md
+          - reference/network.md
+      - Python:
+          - reference/python.md
+          - reference/python-api.md
+          - reference/python-results.md
+          - reference/fsspec.md
+      - Trackers:
+          - reference/tracker-settings.md
+          - reference/limits.md
+      - About:
+          - glossary.md
+          - benchmarks.md
+          - CHANGELOG.md
   - Development:
-      - ARCHITECTURE.md
-      - decisions/README.md
-      - CONTRIBUTING.md
-      - chaos_tests/README.md
-      - CHANGELOG.md
+      - Design:
+          - ARCHITECTURE.md
+          - concepts/raft.md
+          - decisions/README.md
+      - Code and tests:
+          - CONTRIBUTING.md
+          - chaos_tests/README.md
+          - reference/kill-points.md
+      - Protocols:
+          - reference/http.md
+          - reference/problems.md
+          - reference/peer-protocol.md
