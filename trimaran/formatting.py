@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from datetime import datetime
 
-from state_machine.schema.names import is_key_user
-
 
 def format_size(size_bytes: float) -> str:
     """Format a size with a binary unit, such as `1.4 GiB`."""
@@ -52,7 +50,7 @@ def printable(text: str) -> str:
 
 def format_user(user: str) -> str:
     """Format a user name. That of an access key, `key:NAME:REVISION`, is shown without its revision."""
-    return user.rpartition(":")[0] if is_key_user(user) else user
+    return user.rpartition(":")[0] if user.startswith("key:") else user
 
 
 def format_parameters(parameters: Mapping[str, str | int]) -> str:
