@@ -42,23 +42,31 @@ def install_startup_code(folder: Path, source: str) -> dict[str, str]:
 
 @dataclass
 class Person:
-    """A user of the command line. `variables` are extra environment variables."""
+    """A user of the command line. `variables` are extra environment variables.
+
+    `python` is the interpreter of an installed release, if the user does not run this checkout.
+    """
 
     home: Path
     host: Host = LOOPBACK
     variables: dict[str, str] = field(default_factory=dict)
+    python: Path | None = None
+
+    @property
+    def _program(self) -> list[str]:
+        return [str(self.python or sys.executable), "-m", "trimaran"]
 
     @property
     def environment(self) -> dict[str, str]:
         clean = {name: value for name, value in os.environ.items() if not name.startswith("TRIMARAN_")}
         # Multicast would leave this machine.
-        defaults = {"PYTHONPATH": str(ROOT), "TRIMARAN_LAN_DISCOVERY": "false"}
+        defaults = {"PYTHONPATH": "" if self.python else str(ROOT), "TRIMARAN_LAN_DISCOVERY": "false"}
         return clean | defaults | self.variables | {"TRIMARAN_HOME": str(self.home)}
 
     def start(self, *words: str) -> Process:
         """Start a command in the background, with `--json` and a private `$HOME`. The caller must stop the process."""
         return Process(
-            [sys.executable, "-m", "trimaran", *words, "--json"],
+            [*self._program, *words, "--json"],
             self.home.with_suffix(f".{words[0]}.log"),
             environment=self.environment | {"HOME": str(self.home.with_suffix(".user"))},
             prefix=self.host.prefix,
@@ -66,14 +74,14 @@ class Person:
 
     def run(self, *words: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
         """Run a command non-interactively and capture its output. Uses the fork server where possible."""
-        command = [*self.host.prefix, sys.executable, "-m", "trimaran", *words]
+        command = [*self.host.prefix, *self._program, *words]
         return run_captured(command, self.environment, stdin, 120, self.home.parent)
 
     def on_terminal(self, *words: str, typed: str = "") -> str:
         """Run a command on a pseudo-terminal with the input `typed`. Return its output, including escape sequences."""
         controller, terminal = pty.openpty()
         with fork_or_spawn(
-            [sys.executable, "-m", "trimaran", *words],
+            [*self._program, *words],
             env=self.environment | {"TERM": "xterm"},
             cwd=self.home.parent,
             stdin=terminal,

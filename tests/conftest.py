@@ -15,6 +15,8 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 from testkit.forked_cli import fork_or_spawn
+from testkit.network.internet import Internet
+from testkit.network_namespaces import Unavailable
 from testkit.processes import Process, kill_daemons_below
 
 if TYPE_CHECKING:
@@ -199,3 +201,13 @@ def pytest_make_collect_report(
     report = yield
     _fail_if_skipped(report, collector.config)
     return report
+
+
+@pytest.fixture
+def internet(tmp_path: Path) -> Iterator[Internet]:
+    try:
+        created = Internet(tmp_path)
+    except Unavailable as reason:
+        pytest.skip(str(reason))
+    with created:
+        yield created

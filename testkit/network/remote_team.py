@@ -16,10 +16,10 @@ from testkit.network_namespaces import Host
 from testkit.processes import Process, kill_daemon
 
 
-def person_on(internet: Internet, name: str, host: Host) -> Person:
+def person_on(internet: Internet, name: str, host: Host, python: Path | None = None) -> Person:
     """Return a user with a new home. Multicast is allowed, because it cannot leave the namespaces."""
     person = Person(
-        internet.folder / name, host, {"TRIMARAN_MACHINE": name, "TRIMARAN_LAN_DISCOVERY": "true"}
+        internet.folder / name, host, {"TRIMARAN_MACHINE": name, "TRIMARAN_LAN_DISCOVERY": "true"}, python
     )
     internet.callback(kill_daemon, person.home)
     return person

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import signal
 import sys
@@ -257,3 +258,37 @@ def test_netcheck_names_the_ip_version_that_a_network_lacks(internet: Internet) 
     person = person_on(internet, "ana", internet.ipv6_only_host())
     checked = person.run("netcheck", "--trackers", "11.77.0.99:443")
     assert checked.returncode == 6 and "only IPv6" in checked.stdout
+
+
+@long
+def test_an_idle_connection_is_closed_before_a_router_forgets_it(internet: Internet) -> None:
+    team = RemoteTeam(internet)
+    router = internet.router()
+    run_on(router, "sysctl -qw net.netfilter.nf_conntrack_tcp_timeout_established=30")
+    ana, ben = team.add("ana", "public"), team.add_on("ben", internet.host(router))
+    transfer(ana, ben)
+
+    def open_ports() -> set[str]:
+        sockets = run_on(ben.host, f"ss -Htn state established dst {ana.host.address}")
+        return set(re.findall(rf"{ben.host.address}:(\d+)", sockets))
+
+    def remembered_ports() -> set[str]:
+        table = run_on(router, "cat /proc/net/nf_conntrack")
+        return set(re.findall(rf"ESTABLISHED src=\S+ dst={ana.host.address} sport=(\d+)", table))
+
+    used = open_ports()
+    wait_until(lambda: not used <= remembered_ports(), 120, "the router has lost one of the connections")
+    assert used & open_ports() <= remembered_ports()
+
+
+def test_a_member_behind_a_login_page_is_not_told_to_give_a_ca(internet: Internet) -> None:
+    team, hotel = RemoteTeam(internet), internet.router()
+    ana = team.add_on("ana", internet.host(hotel))
+    ana.answer("stop")
+    # Any server with another certificate looks like a login page.
+    portal = person_on(internet, "portal", internet.host())
+    portal.answer("start", "--name", "portal")
+    run_on(hotel, f"nft add rule ip nat in iifname lan tcp dport 443 dnat to {portal.host.address}:7000")
+    for command in ("netcheck", "group create x"):
+        result = ana.run(*command.split())
+        assert "login page" in result.stdout + result.stderr and "--ca" not in result.stderr
