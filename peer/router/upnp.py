@@ -11,12 +11,13 @@ from ipaddress import IPv4Address
 from typing import Any, Final
 
 import aiohttp
-from async_upnp_client.aiohttp import AiohttpSessionRequester
-from async_upnp_client.client import UpnpDevice, UpnpService
+from async_upnp_client.client import UpnpDevice, UpnpRequester, UpnpService
 from async_upnp_client.client_factory import UpnpFactory
-from async_upnp_client.exceptions import UpnpActionError, UpnpError
+from async_upnp_client.const import HttpRequest, HttpResponse
+from async_upnp_client.exceptions import UpnpActionError
 from async_upnp_client.search import SsdpSearchListener
 from async_upnp_client.utils import CaseInsensitiveDict
+from yarl import URL
 
 from peer.router.mapping import Mapping
 from trimaran.network.own_addresses import source_address_for
@@ -25,6 +26,7 @@ from trimaran.system.machine import default_gateway
 SEARCHES_MAX: Final = 2
 SEARCH_SECONDS: Final = 1.2
 SECONDS_MAX: Final = 15.0
+RECEIVED_BYTES_MAX: Final = 512 << 10  # For all responses together. They are parsed on the event loop.
 PORTS_MAX: Final = 8  # Ports to try, because other devices behind the router may hold the first few.
 # Later versions of the device answer a search for the first one too.
 _GATEWAY_TYPE: Final = "urn:schemas-upnp-org:device:InternetGatewayDevice:1"
@@ -37,6 +39,38 @@ _PORT_IS_TAKEN: Final = 718
 _ONLY_PERMANENT_LEASES: Final = 725
 
 
+class _NoMappingError(OSError):
+    """The router speaks UPnP, but cannot forward the port."""
+
+
+class _GatewayRequester(UpnpRequester):
+    """Sends the HTTP requests for one mapping. Anyone in the local network can pose as the gateway."""
+
+    def __init__(self, http: aiohttp.ClientSession, gateway: str) -> None:
+        self._http = http
+        self._gateway = gateway
+        self._received_bytes = 0
+
+    async def async_http_request(self, http_request: HttpRequest) -> HttpResponse:
+        # The router's documents name further URLs, which must not lead to other hosts or to this one.
+        if (url := URL(http_request.url)).host != self._gateway:
+            raise aiohttp.InvalidURL(url)
+        async with self._http.request(
+            http_request.method,
+            url,
+            headers=http_request.headers,
+            data=http_request.body,
+            allow_redirects=False,
+        ) as response:
+            body = b""
+            async for part in response.content.iter_any():
+                self._received_bytes += len(part)
+                if self._received_bytes > RECEIVED_BYTES_MAX:
+                    raise aiohttp.ClientPayloadError("the responses are too large")
+                body += part
+        return HttpResponse(response.status, response.headers, body.decode(errors="replace"))
+
+
 async def request_mapping(port: int, external_port: int, seconds: int) -> Mapping:
     """Forward the first available port from `external_port` upwards. With 0 `seconds`, remove that mapping instead.
 
@@ -44,30 +78,25 @@ async def request_mapping(port: int, external_port: int, seconds: int) -> Mappin
     """
     gateway = await asyncio.to_thread(default_gateway)
     own_address = source_address_for(gateway)
-
-    async def only_to_gateway(
-        request: aiohttp.ClientRequest, handler: aiohttp.ClientHandlerType
-    ) -> aiohttp.ClientResponse:
-        # The router's documents name further URLs, which must not lead to other hosts or to this one.
-        if request.url.host != gateway:
-            raise aiohttp.InvalidURL(request.url)
-        return await handler(request)
-
     location = await _find_description(gateway, own_address)
     try:
         async with (
             asyncio.timeout(SECONDS_MAX),
             aiohttp.ClientSession(
-                middlewares=(only_to_gateway,), auto_decompress=False, skip_auto_headers=["Accept-Encoding"]
+                connector=aiohttp.TCPConnector(force_close=True),  # Many routers drop a reused connection.
+                auto_decompress=False,
+                skip_auto_headers=["Accept-Encoding"],
             ) as http,
         ):
-            factory = UpnpFactory(AiohttpSessionRequester(http), non_strict=True)
+            factory = UpnpFactory(_GatewayRequester(http, gateway), non_strict=True)
             service, host = await _find_connection(await factory.async_create_device(location))
             if seconds:
                 external_port = await _add(service, own_address, port, external_port, seconds)
             else:
                 await service.async_call_action("DeletePortMapping", **_entry(external_port))
-    except (UpnpError, aiohttp.ClientError, TimeoutError, ValueError, LookupError) as error:
+    except _NoMappingError:
+        raise
+    except Exception as error:  # The library raises many kinds of error for a malformed document.
         raise OSError("it has rejected the UPnP request, or its response is not understood") from error
     return Mapping(host, external_port, seconds)
 
@@ -106,7 +135,7 @@ async def _find_connection(router: UpnpDevice) -> tuple[UpnpService, str]:
                 response = await service.async_call_action("GetExternalIPAddress")
                 if not (address := IPv4Address(response["NewExternalIPAddress"])).is_unspecified:
                     return service, str(address)
-    raise OSError("it reports no external address by UPnP")
+    raise _NoMappingError("it reports no external address by UPnP")
 
 
 def _entry(external_port: int) -> dict[str, Any]:
@@ -140,7 +169,7 @@ async def _add(service: UpnpService, own_address: str, port: int, first_port: in
                 raise
             await add(candidate, 0)
         return candidate
-    raise OSError("its ports are taken")
+    raise _NoMappingError("its ports are taken")
 
 
 async def _is_taken(service: UpnpService, external_port: int, own_target: tuple[str, int]) -> bool:
