@@ -51,10 +51,9 @@ SEARCH_HEAD_START_SECONDS: Final = 0.05  # This only lets the better of two work
 SEARCH_RETRY_SECONDS: Final = 2.0
 SEARCH_RETRY_SECONDS_MAX: Final = 600.0
 SEARCHES_MAX: Final = 16
-STALL_SECONDS: Final = (
-    10.0  # A route is demoted after this long without a response. A busy peer responds sooner.
-)
-DEMOTION_SECONDS: Final = 60.0  # This doubles with each further stall.
+# A route is demoted after this long without a response. A busy peer responds sooner.
+STALL_SECONDS: Final = 10.0
+DEMOTION_SECONDS: Final = 60.0  # This doubles with each stall that follows a demotion closely.
 DEMOTION_SECONDS_MAX: Final = 600.0
 REMEMBERED_PEERS_MAX: Final = 1024  # A member can register ever new peers.
 
@@ -75,6 +74,11 @@ class Route(Struct, frozen=True):
         if self.path is NetworkPath.PUNCHED:
             return f"hole punching ({self.technique})"
         return f"relay {self.url}" if self.path is NetworkPath.RELAYED else self.technique or self.url
+
+
+class RouteTest(Struct, frozen=True):
+    is_ok: bool
+    detail: str  # Why the route has failed, or why its test is incomplete. Otherwise empty.
 
 
 @dataclass
@@ -158,7 +162,12 @@ class Dialer:
         else:
             rounds = [sorted(routes, key=lambda route: route != remembered)]
         rounds.append(demoted)
-        call.route, handler = await self._connect(call, rounds, handshake, HEAD_START_SECONDS)
+        try:
+            call.route, handler = await self._connect(call, rounds, handshake, HEAD_START_SECONDS)
+        except ConnectionError:
+            # The other routes may have used up the time, and are no better than a demoted one.
+            peer.demoted_until.clear()
+            raise
         self._connections[handler] = call.endpoint.peer_id, call.route
         # A slow connection must not replace a route that was found meanwhile.
         if peer.route == remembered:
@@ -179,6 +188,8 @@ class Dialer:
         if now - peer.silent_since < STALL_SECONDS:
             return
         peer.silent_since = None
+        if all(now > end + DEMOTION_SECONDS_MAX for end in peer.demoted_until.values()):
+            peer.stalls = 0  # The paths have worked for a while, so this is a new incident.
         peer.stalls += 1
         until = now + backoff_seconds(peer.stalls, DEMOTION_SECONDS, DEMOTION_SECONDS_MAX)
         peer.demoted_until = {other: end for other, end in peer.demoted_until.items() if end > now} | {
@@ -219,21 +230,23 @@ class Dialer:
         else:
             self._peers.pop(peer_id, None)
 
-    async def test_routes(self, call: Call) -> dict[Route, str | None]:
+    async def test_routes(self, call: Call) -> dict[Route, RouteTest]:
         """Try every route at once, and return the result of `test_route` for each."""
         routes = [*_direct_routes(call.endpoint), *_RENDEZVOUS_ROUTES, *self._relayed_routes()]
-        failures = await asyncio.gather(*(self.test_route(call, route) for route in routes))
-        return dict(zip(routes, failures, strict=True))
+        tests = await asyncio.gather(*(self.test_route(call, route) for route in routes))
+        return dict(zip(routes, tests, strict=True))
 
-    async def test_route(self, call: Call, route: Route) -> str | None:
-        """Download test data on a new connection. Return why that has failed, or None if the route works."""
+    async def test_route(self, call: Call, route: Route) -> RouteTest:
+        """Download test data on a new connection."""
         try:
             async with asyncio.timeout(OPEN_SECONDS):
                 opened = await self._open(call, route)
-            await probe(opened, call.endpoint.peer_id, call.token, self.tls())
+            has_data = await probe(opened, call.endpoint.peer_id, call.token, self.tls())
         except (OSError, ValueError) as error:
-            return _describe_failure(route, error)
-        return None
+            return RouteTest(is_ok=False, detail=_describe_failure(route, error))
+        return RouteTest(
+            is_ok=True, detail="" if has_data else "it connects, but the device sends no test data"
+        )
 
     def _peer(self, peer_id: str) -> _Peer:
         peer = self._peers[peer_id] = self._peers.pop(peer_id, _Peer())

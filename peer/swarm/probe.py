@@ -25,10 +25,10 @@ class ProbeFailedError(OSError):
     """The peer has completed the TLS handshake, but has not sent the test data."""
 
 
-async def probe(opened: socket.socket, peer_id: str, token: str, tls: ssl.SSLContext) -> None:
+async def probe(opened: socket.socket, peer_id: str, token: str, tls: ssl.SSLContext) -> bool:
     """Download test data on a new connection, before its TLS handshake. This takes over `opened`.
 
-    A peer of release 1.0 or a busy one sends no test data, and then any response passes. Raises `ProbeFailedError`,
+    Return False if the peer responds without test data, because it is busy or runs release 1.0. Raises `ProbeFailedError`,
     or another `OSError` if the handshake fails.
     """
     timeout = aiohttp.ClientTimeout(
@@ -48,6 +48,7 @@ async def probe(opened: socket.socket, peer_id: str, token: str, tls: ssl.SSLCon
                 raise ProbeFailedError(describe_rejection(response.status))
             if response.status == 200:
                 await response.content.readexactly(PROBE_BYTES)
+            return response.status == 200
     except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError) as error:
         raise error.__cause__ or error from None
     except TimeoutError:

@@ -74,13 +74,15 @@ async def _call_own_device(engine: Engine, tracker: str, token: str) -> NetworkS
             while not (relay.url or relay.problem):  # noqa: ASYNC110 - the engine may have just started
                 await asyncio.sleep(POLL_SECONDS)
     call = Call(Endpoint(engine.peer_id, ()), token)
-    failure = await engine.dialer.test_route(call, Route(NetworkPath.RELAYED, tracker))
-    if failure is None:
-        return NetworkStep(name="relay", is_ok=True, detail="others can download from this device")
+    test = await engine.dialer.test_route(call, Route(NetworkPath.RELAYED, tracker))
+    if test.is_ok:
+        return NetworkStep(
+            name="relay", is_ok=True, detail=test.detail or "others can download from this device"
+        )
     return NetworkStep(
         name="relay",
         is_ok=False,
-        detail=f"this device cannot serve through the tracker: {failure}",
+        detail=f"this device cannot serve through the tracker: {test.detail}",
         hint=relay.problem or _RELAY_HINT,
     )
 
@@ -107,10 +109,10 @@ async def _check_peer(engine: Engine, group: str, peer: t.SwarmPeer) -> NetworkC
     steps = [
         NetworkStep(
             name=route.path.value,
-            is_ok=failure is None,
-            detail=f"{route}: {failure}" if failure else str(route),
+            is_ok=test.is_ok,
+            detail=f"{route}: {test.detail}" if test.detail else str(route),
         )
-        for route, failure in (await engine.dialer.test_routes(call)).items()
+        for route, test in (await engine.dialer.test_routes(call)).items()
     ]
     return NetworkCheck(
         kind="peer",
