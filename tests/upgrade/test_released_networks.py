@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from testkit.network.internet import Internet, forward_port
-from testkit.network.remote_team import person_on, transfer
+from testkit.network.remote_team import RemoteTeam, person_on, share_random_file, transfer
 from testkit.processes import wait_until
 from testkit.upgrades.releases import Installation
 
@@ -31,6 +31,7 @@ def test_the_relay_and_netcheck_work_in_a_mixed_team(
         assert [source["path"] for source in transfer(sharer, downloader)["sources"]] == ["relayed"]
         checked = downloader.run("netcheck", sharer.home.name)
         assert checked.returncode == 0, checked.stdout
+        assert ("no test data" in checked.stdout) == (sharer.python is not None)
 
 
 @pytest.mark.long
@@ -53,3 +54,15 @@ def test_a_server_behind_nat_takes_over_from_an_earlier_release(
     ana.answer("stop")
     wait_until(lambda: ben.answer("status")["groups"] == ["crew"], 120, "Ben reaches the new tracker")
     transfer(server, ben)
+
+
+@pytest.mark.long
+def test_an_earlier_release_learns_that_its_relay_quota_is_used_up(
+    internet: Internet, released: Installation
+) -> None:
+    ana = RemoteTeam(internet, service={"relay_user_bytes_per_day": 1}).add("ana", "public")
+    ben = person_on(internet, "ben", internet.host(internet.router(is_symmetric=True)), released.python)
+    ben.answer("join", ana.answer("invite", "create", "crew")["link"], "--name", "ben")
+    share_random_file(ben, "model", 100)
+    ana.run("netcheck", "ben")
+    wait_until(lambda: "quota" in ben.answer("status")["reachability"], 60, "status names the quota")

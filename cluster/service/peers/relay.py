@@ -60,9 +60,8 @@ _CHUNK_BYTES: Final = 128 << 10
 _BURST_SECONDS: Final = 0.05
 _POLL_SECONDS: Final = 0.01  # The polling interval while a ClientHello or ticket is incomplete.
 _GREETING_BYTES_MAX: Final = 5 + (16 << 10)  # The maximum size of a TLS record, including its header.
-_TICKET: Final = re.compile(
-    rb"TRIMARAN-RELAY ([0-9a-f]{32})\n"
-)  # Peers of release 1.0 present a ticket like this.
+# Peers of release 1.0 present a ticket like this.
+_TICKET: Final = re.compile(rb"TRIMARAN-RELAY ([0-9a-f]{32})\n")
 _LINE_BYTES_MAX: Final = 80  # This is longer than a ticket or a query.
 _TLS_HANDSHAKE: Final = b"\x16"
 # Matches a TLS server_name extension (RFC 6066, section 3) that holds a peer id or a ticket.
@@ -80,9 +79,8 @@ class _UserQuota:
         self._free_at = 0.0  # The loop time at which all counted bytes are paid for under the rate limit.
         self._day = 0  # Days are counted on the event loop's monotonic clock, not by the calendar.
         self._bytes_today = 0
-        self._allowance_used: Counter[str] = (
-            Counter()
-        )  # Today's bytes beyond the quota, by the caller's network.
+        # Today's bytes beyond the quota, by the caller's network.
+        self._allowance_used: Counter[str] = Counter()
         self._allowance_total = 0
 
     def has_quota(self) -> bool:
@@ -187,7 +185,8 @@ class Relay:
         """Register a peer as a relay target for the duration of the `with` block.
 
         Its circuits stay open while `is_allowed` returns True. `is_connected` says whether the control request is
-        still open, and `release` is the peer's. Raises `ProblemError` if the relay is disabled.
+        still open, and `release` is the peer's. Raises `ProblemError` if the relay is disabled, or for a peer of
+        release 1.0 beyond its quota.
         """
         if not self._is_enabled:
             raise ProblemError(
@@ -195,7 +194,17 @@ class Relay:
                 "The relay is disabled on this node.",
                 hint="An operator can enable it with relay_connections_max in node.toml.",
             )
-        peer = WaitingPeer(user, is_allowed, is_connected, release)
+        # Release 1.0 ignores `is_over_quota`, and tries another node only if this one rejects it.
+        needs_quota, quota = release == SILENT_VERSION, self._users[user]
+        if needs_quota and not quota.has_quota():
+            raise ProblemError(
+                kinds.OVERLOADED,
+                "Your daily relay quota on this node is used up.",
+                retry_after_seconds=3600.0,
+            )
+        peer = WaitingPeer(
+            user, lambda: is_allowed() and (quota.has_quota() or not needs_quota), is_connected, release
+        )
         peer.messages.put_nowait(self.heartbeat(peer))
         previous = self._peers.get(peer_id)
         if previous is not None:  # The peer has reconnected, so its previous control request is dead.
