@@ -45,6 +45,8 @@ class PublicLink(Struct, kw_only=True):
     # The number and the stamp of the linked version. For a link of release 1.0, the first check fills them in.
     version: int = 0
     stamp: int = 0
+    # The link was created with the setting `map_port`. Only such a link makes the router forward the port.
+    maps_port: bool = False
 
     @property
     def public_name(self) -> str:

@@ -50,7 +50,7 @@ from peer.tracker.local_addresses import LocalAddresses
 from trimaran.errors import TrimaranError, UsageError
 from trimaran.hints import command_line
 from trimaran.network.addresses import is_loopback, join_host_port
-from trimaran.tasks import KeyedLocks, finish_even_if_cancelled
+from trimaran.tasks import KeyedLocks, cancel_and_wait, finish_even_if_cancelled
 
 log = logging.getLogger("trimaran.peer.public_links")
 
@@ -79,7 +79,6 @@ class PublicLinkServer:
     _piece_threads: Executor
     _tasks: Supervisor
     _advertise: Sequence[str]  # The peer's configured public addresses.
-    _maps_port: bool  # The setting `map_port`.
 
     def __post_init__(self) -> None:
         self._lock = KeyedLocks()
@@ -89,6 +88,7 @@ class PublicLinkServer:
         self._start_lock = asyncio.Lock()
         self._port = 0
         self._mapping: PortMapping | None = None
+        self._renewal: asyncio.Task[None] | None = None
         self._links.on_change = self._abort_invalid_transfers
 
     # --- start and stop -------------------------------------------------------------------------
@@ -98,6 +98,7 @@ class PublicLinkServer:
         async with self._start_lock:
             if self._http is None:
                 await self._listen()
+            await self._update_mapping()
             await self._save_address()
 
     async def run(self) -> None:
@@ -137,14 +138,22 @@ class PublicLinkServer:
             self._tasks.supervise(
                 "the reloading of the links' certificate", partial(_reload_certificate, http, address)
             )
-        # With a configured URL, a reverse proxy or a forwarded port leads here, and the plain port must stay private.
-        if self._maps_port and not address.url and not is_loopback(host.strip("[]")):
+
+    async def _update_mapping(self) -> None:
+        """Ask the router to forward the port while a link needs that."""
+        host = self._links.address.listen.rpartition(":")[0].strip("[]")
+        is_needed = self._links.needs_port_mapping and not is_loopback(host)
+        if is_needed and self._mapping is None:
             self._mapping = PortMapping(self._port, self._follow_router, "the public links")
-            self._tasks.supervise("the port mapping of the public links", self._mapping.run)
+            self._renewal = self._tasks.supervise("the port mapping of the public links", self._mapping.run)
             await self._mapping.renew()
+        elif not is_needed and self._mapping is not None:
+            await cancel_and_wait(self._renewal)
+            await self._mapping.close()
+            self._mapping = None
 
     def _follow_router(self, _address: str) -> None:
-        """Update the base URL after each renewal of the mapping, because the router's address may have changed."""
+        """Run `open` after each renewal, because the router's address may have changed, or the last link ended."""
         self._tasks.start(self.open())
 
     async def _save_address(self) -> None:

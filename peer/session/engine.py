@@ -194,7 +194,9 @@ class Engine:
             piece_read_seconds=self.timings.piece_read_seconds,
         )
         self.server.http.intercept = self.dialer.rendezvous.take_reversal
-        self.public_links = PublicLinks(agent, self.store, offers, self.file_threads, settings.public_links)
+        self.public_links = PublicLinks(
+            agent, self.store, offers, self.file_threads, settings.public_links, settings.map_port
+        )
         self.public_link_server = PublicLinkServer(
             self.public_links,
             self.swarms,
@@ -202,7 +204,6 @@ class Engine:
             self.piece_threads,
             tasks,
             settings.advertise,
-            settings.map_port,
         )
         self.sync: SyncEngine = SyncEngine(
             agent,
