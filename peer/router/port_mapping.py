@@ -48,6 +48,7 @@ class PortMapping:
         # The protocol that created `_mapping`. Its arguments are (port, external port, lease seconds).
         self._protocol: Callable[[int, int, int], Awaitable[Mapping]] = nat_pmp.request_mapping
         self.address = ""  # The external `HOST:PORT`, or "" if there is none.
+        self.is_behind_another_nat = False  # The router has last reported a private external address.
         self.report = ""  # The result of the last attempt, shown to the user.
 
     async def renew(self) -> None:
@@ -61,7 +62,8 @@ class PortMapping:
                 reasons.append(str(error))
                 continue
             self._protocol, host = protocol, self._mapping.host
-            if ip_address(host).is_global:
+            self.is_behind_another_nat = not ip_address(host).is_global
+            if not self.is_behind_another_nat:
                 address = f"{host}:{self._mapping.port}"
                 self._publish_result(address, f"The router forwards {address} to {self._target}.")
             else:

@@ -9,14 +9,17 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import replace
+from typing import Literal
 
 import msgspec
 
 from peer.home.settings_file import save_settings
 from peer.rpc.host import Host, handles
+from peer.session.engine import Engine
 from peer.settings import peer_addresses
 from trimaran.client import Client
 from trimaran.home import primary_home
+from trimaran.network.addresses import is_local_url
 from trimaran.reports import Limits
 from trimaran.settings import CLUSTER_KEYS, SETTINGS, ConfigEntry, find_setting
 
@@ -51,6 +54,16 @@ async def set_notifications(host: Host, enabled: bool) -> None:
 async def set_map_port(host: Host, enabled: bool) -> None:
     """Change the setting `map_port`. Return when the router has answered, and the home's tracker has its new address."""
     await _change(host, {"map_port": "true" if enabled else "false"})
+
+
+def router_state(engine: Engine) -> Literal["forwards", "not-needed", "behind-another-nat", "no-mapping"]:
+    """Return why other networks can or cannot connect to this device. A home's tracker has only IPv4 addresses."""
+    mapping = engine.port_mapping
+    if mapping is not None and mapping.address:
+        return "forwards"
+    if any(not is_local_url(url) and "[" not in url for url in engine.agent.announcer.own_addresses):
+        return "not-needed"
+    return "behind-another-nat" if mapping is not None and mapping.is_behind_another_nat else "no-mapping"
 
 
 async def _change(host: Host, changes: dict[str, str]) -> None:

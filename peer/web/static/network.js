@@ -7,17 +7,25 @@ import { useQuery } from "/queries.js";
 
 const SWITCH_LABEL = "Allow connections from other networks";
 
-function RouterStatus({ device }) {
-  if (!device.maps_ports) {
-    return html`<p class="quiet">Trimaran then asks your router to let teammates reach this device from the internet.
-      ${" "}They still need an invite.</p>`;
+const REMEDIES = {
+  "no-mapping": "Turn on UPnP in the router's settings, or ask whoever manages it. Trimaran keeps trying.",
+  "behind-another-nat":
+    "It is behind another router, perhaps your provider's. Use a device in another network for this, such as a teammate's or a server.",
+};
+
+function RouterStatus({ device: { maps_ports, router } }) {
+  if (router === "not-needed") {
+    return html`<p class="quiet">This device already has a public address, so it does not need this.</p>`;
   }
-  if (device.external_address) {
+  if (!maps_ports) {
+    return html`<p class="quiet">Trimaran then asks your router to let others reach this device from the internet.
+      ${" "}Nobody gets a file without an invite or a link.</p>`;
+  }
+  if (router === "forwards") {
     return html`<p class="state good">Your router lets others reach this device.</p>`;
   }
-  return html`<div class="note waiting"><span><strong>Your router does not let others reach this device.</strong>
-    ${" "}Turn on UPnP in the router's settings; Trimaran keeps trying. If that is not possible, a device in another
-    ${" "}network must accept the connections. ${device.router_report}</span></div>`;
+  return html`<p class="note waiting"><span><strong>Your router does not let others reach this device.</strong>
+    ${" "}${REMEDIES[router]}</span></p>`;
 }
 
 /**
