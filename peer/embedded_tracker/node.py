@@ -115,9 +115,8 @@ async def join_as_tracker(
         secret=link.secret,
         user=user,
         login=login,
+        is_external=bool(address.external_url),
     )
-    if address.external_url:
-        write_durably(config.folder.external_marker, b"")
     record_data_folder(options.home_folder, config.data_dir)
     return options.with_trackers(*options.tracker_urls, tracker_loopback_url(config))
 
