@@ -17,6 +17,17 @@ HAS_SYNCFS: Final = hasattr(libc, "syncfs")
 _FICLONE: Final = 0x40049409  # See ioctl_ficlone(2).
 # The types of ext4, XFS, Btrfs, ZFS, F2FS, tmpfs and overlayfs; see statfs(2).
 _LOCAL_FILE_SYSTEMS: Final = (0xEF53, 0x58465342, 0x9123683E, 0x2FC12FC1, 0xF2F52010, 0x01021994, 0x794C7630)
+# The types of NFS, CIFS, SMB2, Ceph, AFS, Lustre, GPFS and BeeGFS.
+_NETWORK_FILE_SYSTEMS: Final = (
+    0x6969,
+    0xFF534D42,
+    0xFE534D42,
+    0x00C36400,
+    0x5346414F,
+    0x0BD00BD0,
+    0x47504653,
+    0x19830326,
+)
 
 
 def file_system_id(folder: Path) -> str:
@@ -31,12 +42,19 @@ def block_bytes(folder: Path) -> int:
 
 def reports_all_changes(folder: Path) -> bool:
     """Whether inotify sees every change in a folder. It misses those that other hosts make on a network disk."""
+    return _type_of(folder) in _LOCAL_FILE_SYSTEMS
+
+
+def is_on_network_file_system(folder: Path) -> bool:
+    """Return whether a folder is known to be on a file system that other hosts may use at the same time."""
+    return _type_of(folder) in _NETWORK_FILE_SYSTEMS
+
+
+def _type_of(folder: Path) -> int | None:
+    """Return the Linux type of a folder's file system, or None if it is unknown."""
     status = (ctypes.c_ulong * 32)()  # This is larger than a `struct statfs`, whose first field is the type.
-    return (
-        sys.platform == "linux"
-        and not libc.statfs(bytes(folder), status)
-        and status[0] in _LOCAL_FILE_SYSTEMS
-    )
+    is_known = sys.platform == "linux" and not libc.statfs(bytes(folder), status)
+    return status[0] if is_known else None
 
 
 def reflink(source: int, target: Path) -> bool:

@@ -1,5 +1,6 @@
 from __future__ import annotations
 
+import asyncio
 import os
 import sys
 from collections.abc import Mapping, Sequence
@@ -18,7 +19,7 @@ from peer.embedded_tracker.node import record_data_folder
 from peer.home.home import last_signed_in_user
 from state_machine.restored_access import list_access, revoke_access
 from state_machine.schema.timestamps import rfc3339
-from trimaran.daemon.connection import ask_to_exit
+from trimaran.daemon.connection import ask_to_exit, has_daemon
 from trimaran.errors import ConflictError, usage_error
 from trimaran.formatting import format_time
 from trimaran.hints import command_line
@@ -87,7 +88,9 @@ async def restore(
         reject_foreign_owner(Path(given))
     is_home_tracker = target.resolve() == tracker_folder(home).resolve()
     flags = given_flags(http=http, raft=raft)
-    if is_home_tracker and not ask_to_exit(home, if_idle=True):
+    if is_home_tracker:
+        await asyncio.to_thread(ask_to_exit, home, if_idle=True)  # The daemon's process may be lingering.
+    if is_home_tracker and has_daemon(home):
         raise ConflictError(
             "This home's daemon is running. Nothing was done.",
             code="conflict",
