@@ -31,7 +31,7 @@ TRANSFERS_SECONDS: Final = 1.0
 SYNCED_SECONDS: Final = 2.0
 OFFERS_SECONDS: Final = 1.0
 UNSHARED_SECONDS: Final = 2.0
-RESCAN_PAUSE_FACTOR: Final = 20  # The pause after a scan, as a multiple of its duration.
+RESCAN_PAUSE_FACTOR: Final = 100  # The pause after a scan, as a multiple of its duration.
 TIME_FRACTION_MAX: Final = 0.02  # The fraction of wall-clock time that each polling loop may use.
 PAUSE_SECONDS_MAX = 30.0  # One stalled poll must not stop the updates for minutes.
 

@@ -61,7 +61,9 @@ async def find_unshared(host: Host, group: str) -> list[Unshared]:
             found.append(Unshared(live.name, live.copy.path, base.kind, changes))
 
     for directory in await _group_directories(host, engine, group):
-        entries = await asyncio.to_thread(_list_entries, directory)
+        # Each working copy in the directory takes the place of one entry.
+        entries_max = LISTED_MAX + len(engine.sync.copies.within(directory))
+        entries = await asyncio.to_thread(_list_entries, directory, entries_max)
         strays = (entry for entry in entries if not _is_in_use(engine, entry.path))
         found += itertools.islice(strays, LISTED_MAX)
     return found
@@ -103,14 +105,14 @@ def _is_in_use(engine: Engine, path: str) -> bool:
     return bool(engine.sync.copies.within(path)) or engine.replicas.contains(Path(path))
 
 
-def _list_entries(directory: str) -> list[Unshared]:
-    """Return the visible files and non-empty directories in a directory, by name. Blocks."""
+def _list_entries(directory: str, entries_max: int) -> list[Unshared]:
+    """Return the first visible files and non-empty directories in a directory, by name. Blocks."""
     try:
         with os.scandir(directory) as entries:
             scanned = sorted(itertools.islice(entries, READ_MAX), key=lambda entry: entry.name)
     except OSError:  # Usually nothing has been downloaded yet.
         return []
-    return list(_describe(scanned))
+    return list(itertools.islice(_describe(scanned), entries_max))
 
 
 def _describe(entries: list[os.DirEntry[str]]) -> Iterator[Unshared]:
