@@ -123,8 +123,8 @@ def first_json_output(command: Process) -> Any:
     return document
 
 
-def run_as_job(line: str, environment: Mapping[str, str], directory: Path) -> str:
-    """Run a command line as if it were typed into a shell, and return its output. It must succeed."""
+def run_as_job(line: str, environment: Mapping[str, str], directory: Path, typed: str = "") -> str:
+    """Run a command line as if it were typed into a shell, followed by `typed`. Return its output. It must succeed."""
     controller, terminal = pty.openpty()
     variables = {name: value for name, value in environment.items() if name != "CI"}
     # Opening the terminal makes it the controlling one. With `set -m`, each command then is its foreground job.
@@ -133,6 +133,7 @@ def run_as_job(line: str, environment: Mapping[str, str], directory: Path) -> st
         ["bash", "-c", script], env=variables, cwd=directory, start_new_session=True, pass_fds=[terminal]
     ) as shell:
         os.close(terminal)
+        os.write(controller, typed.encode())
         written = b""
         with suppress(OSError):  # Reading fails once the last process has closed the terminal.
             while part := os.read(controller, 65536):

@@ -179,7 +179,7 @@ class Notifications:
             if offered:
                 offered -= await sync_offers.saved_ids(self._host, sync_offers.ANNOUNCED_SETTING)
             for share_id in sorted(offered):
-                text = f"{group} has a new folder, {names[share_id]}. You can sync it to this device."
+                text = f"{group} has the folder {names[share_id]}. You can sync it to this device."
                 route = f"group/{quote(group, safe='')}"
                 notices.append(Notice(("folder", str(share_id)), text, route, share_id=share_id))
         return notices

@@ -50,6 +50,7 @@ from peer.rpc.shares import (  # noqa: F401
     spooling,
     streams,
     sync,
+    sync_offers,
     versions,
 )
 from peer.rpc.suggestions import add_suggestion

@@ -278,3 +278,12 @@ class Rollout(FrozenStruct):
         if self.is_list_full:
             summary += " Some devices may be missing, because the trackers' device limit is reached."
         return summary
+
+
+class SyncOffer(FrozenStruct):
+    """A folder that all members edit, and that this device does not sync yet."""
+
+    share_id: int
+    name: str
+    size_bytes: int
+    path: str  # The directory in which it would be synced.

@@ -1,4 +1,4 @@
-"""Offers to sync the two-way folders of a group, which the web UI and the desktop notifications show.
+"""Offers to sync the two-way folders of a group, which `join`, the web UI and the desktop notifications show.
 
 A *two-way folder* is a shared folder that all members may edit. It is on offer until this device syncs it, or the
 user declines it. A device that has stopped syncing a folder, or that syncs the whole group, has made its choice.
@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
+from pathlib import Path
 from typing import Final
 
 import msgspec
@@ -16,10 +17,14 @@ from msgspec import Struct
 
 from cluster.api import types as t
 from peer.home.state_db import StateDatabase
-from peer.rpc.host import Host
+from peer.rpc.folders import default_parent
+from peer.rpc.host import Host, handles
+from peer.rpc.shares.files import list_files
 from peer.rpc.shares.sync import default_path
+from peer.storage.unsafe_paths import first_unsafe_path
 from peer.sync.state.folder_settings import has_content
-from trimaran.reports import SharedFile
+from trimaran.reports import SharedFile, SyncOffer
+from trimaran.rpc.sync import Sync
 
 # Each of these settings is a list of share ids.
 DECLINED_SETTING: Final = "declined-folders"
@@ -39,7 +44,9 @@ async def open_offers(host: Host, group: str, folders: Mapping[int, str]) -> set
     unsynced = {
         share_id
         for share_id, name in folders.items()
-        if not any(live.own_folder for live in engine.sync.copies.by_name(group, name))
+        # `sync.add` trusts a name as if the user had typed it, but another member has chosen this one.
+        if first_unsafe_path(name) is None
+        and not any(live.own_folder for live in engine.sync.copies.by_name(group, name))
     }
     if not unsynced:
         return set()
@@ -52,7 +59,7 @@ async def open_offers(host: Host, group: str, folders: Mapping[int, str]) -> set
 
 class SyncTarget(Struct, frozen=True):
     path: str
-    # Whether the directory has files, but is no working copy of the share. Two-way sync would publish them.
+    # Whether the directory has files that the user may not expect two-way sync to publish.
     has_other_files: bool
 
 
@@ -70,12 +77,36 @@ async def sync_target(host: Host, group: str, name: str, path: str = "") -> Sync
     if not path:
         path = own_paths[-1] if own_paths else str(await default_path(host, group, name))
     real_path = await asyncio.to_thread(os.path.realpath, path)
-    has_other_files = real_path not in own_paths and await asyncio.to_thread(has_content, real_path)
-    return SyncTarget(path, has_other_files)
+    # Other members can rename a share, so its name does not tell the user where a working copy elsewhere is.
+    expected = await asyncio.to_thread(_real_default_path, host.options.home_folder, group, name)
+    is_expected_copy = real_path == expected and real_path in own_paths
+    return SyncTarget(path, not is_expected_copy and await asyncio.to_thread(has_content, real_path))
 
 
-async def decline(host: Host, share_ids: list[int]) -> None:
-    """Stop offering these folders on this device. Raises `OSError`."""
+def _real_default_path(home: Path, group: str, name: str) -> str:
+    return os.path.realpath((default_parent(home) / group / name).expanduser())
+
+
+@handles(Sync._offers)
+async def list_offers(host: Host, group: str) -> list[SyncOffer]:
+    folders = {share.share_id: share for share in await list_files(host, group) if is_two_way_folder(share)}
+    offered = await open_offers(host, group, {share_id: share.name for share_id, share in folders.items()})
+    offers = []
+    for share in (share for share_id, share in folders.items() if share_id in offered):
+        target = await sync_target(host, group, share.name)
+        # Another member has chosen the name, and syncing an existing directory would publish its files.
+        if not target.has_other_files:
+            offers.append(
+                SyncOffer(
+                    share_id=share.share_id, name=share.name, size_bytes=share.size_bytes, path=target.path
+                )
+            )
+    return offers
+
+
+@handles(Sync._decline)
+async def decline(host: Host, group: str, share_ids: Sequence[int]) -> None:
+    """Save the declined folders. `group` has only selected the cluster."""
     await add_ids(host, DECLINED_SETTING, share_ids)
 
 

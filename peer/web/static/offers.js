@@ -31,7 +31,7 @@ export function SyncOffer({ group, folders, defaultFolder }) {
       }
     });
   const decline = async () => {
-    await callAction("ui.decline_sync", { share_ids: open.map((file) => file.file_id) });
+    await callAction("ui.decline_sync", { group: group.name, share_ids: open.map((file) => file.file_id) });
     hide(open);
   };
   const names = formatList(open.map((file) => file.name).sort());

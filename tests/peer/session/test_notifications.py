@@ -136,14 +136,14 @@ async def test_a_new_two_way_folder_is_announced_once(
     await ana.sync.add("boats/anas", write(tmp_path / "anas", file="Ana syncs this already."))
     await ben.share(write(tmp_path / "release", file="Only Ben edits this."))
     await ben.sync.add("boats/site", write(tmp_path / "site", index="index"))
-    await desktop.until_shown("boats has a new folder, site.")
+    await desktop.until_shown("boats has the folder site.")
     await ask_to_join(devices, "cho")
     await desktop.until_shown("cho asks")  # The daemon has recorded the announcement before it sends this.
 
     await ana.stop()
     await ben.sync.add("boats/plans", write(tmp_path / "plans", plan="plan"))
     await ana.start()
-    await desktop.until_shown("boats has a new folder, plans.")
+    await desktop.until_shown("boats has the folder plans.")
     assert "".join(desktop.bodies).count("new folder") == 2
 
 

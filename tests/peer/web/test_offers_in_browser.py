@@ -102,10 +102,29 @@ async def test_a_folder_is_offered_until_the_user_has_chosen(devices: Devices, h
     await ben.sync.remove("boats/stopped")
     async with web_ui(ben) as page:
         assert await page.document("offers/boats") == [ids["declined"], ids["open"]]
-        await page.ask("POST", "/api/do/ui.decline_sync", json={"share_ids": [ids["declined"]]})
+        await page.ask(
+            "POST", "/api/do/ui.decline_sync", json={"group": "boats", "share_ids": [ids["declined"]]}
+        )
     await ben.restart()
     async with web_ui(ben) as page:
         assert await page.document("offers/boats") == [ids["open"]]
+
+
+async def test_an_offer_neither_creates_an_unsafe_directory_nor_publishes_another_one(
+    devices: Devices, home_folder: Path
+) -> None:
+    mal, ben = await devices.add("mal"), await devices.add("ben")
+    for name in ("contract", "plans", ".vscode"):
+        await mal.sync.add(f"boats/{name}", write(home_folder / f"mal-{len(name)}", file=name))
+    await ben.get("boats/contract", home_folder / "Documents")
+    write(home_folder / "Documents/contract", notes="private")
+    assert [offer.name for offer in await ben.call(lambda client: client.sync._offers("boats"))] == ["plans"]
+    async with web_ui(ben) as page:
+        assert len(await page.document("offers/boats")) == 2
+        _, target = await page.ask(
+            "POST", "/api/do/ui.sync_target", json={"group": "boats", "name": "contract"}
+        )
+        assert target["result"] == {"path": str(home_folder / "Documents/contract"), "has_other_files": True}
 
 
 async def test_only_work_that_nothing_publishes_is_unshared(devices: Devices, home_folder: Path) -> None:

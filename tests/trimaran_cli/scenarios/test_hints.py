@@ -5,12 +5,13 @@ from __future__ import annotations
 import re
 import shlex
 import subprocess
+import sys
 from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
-from testkit.cli_users import Person
+from testkit.cli_users import Person, run_as_job
 from testkit.files import write
 from testkit.network.ports import free_base_port
 from testkit.processes import wait_until
@@ -158,7 +159,8 @@ def test_a_new_member_is_led_to_the_folder_that_the_group_edits(
     fay.variables["HOME"] = str(tmp_path / "fay.user")
     write(fays / "diary", private="private")
     invite = ana.answer("invite", "create", "studio")["link"]
-    shown = fay.on_terminal("join", invite, "--name", "fay", typed="y\n")
+    command = shlex.join([sys.executable, "-m", "trimaran", "join", invite, "--name", "fay"])
+    shown = run_as_job(command, fay.environment, fay.home.parent, typed="y\n")
     assert f"Sync site (1 B) to {fays}?" in shown
     assert shown.count("The history of all folders may take up to") == 1
     wait_until((fays / "site/index").exists, 60, "the synced folder")
