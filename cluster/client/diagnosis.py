@@ -32,9 +32,8 @@ from trimaran.network.resolver import CachingResolver
 from trimaran.reports import NetworkCheck, NetworkStep
 
 CLOCK_ERROR_SECONDS_MAX: Final = 3600  # Certificates tolerate a day, so a smaller error is never the cause.
-ROUND_TRIPS_PER_STEP: Final = (
-    3  # A step's timeout grows by this, so that a slow network does not look broken.
-)
+# A step's timeout grows by this many round trips, so that a slow network does not look broken.
+ROUND_TRIPS_PER_STEP: Final = 3
 SLOW_ROUND_TRIP_SECONDS: Final = 0.7
 _RESTART_HINT: Final = f"The daemon reads it only when it starts, so then run `{command_line('stop')}` and `{command_line('start')}`."
 _PROXY_HINT: Final = (

@@ -147,6 +147,8 @@ class Exchange:
         self, url: str, request: Request, timeout: aiohttp.ClientTimeout, accept: str = "application/json"
     ) -> AbstractAsyncContextManager[aiohttp.ClientResponse]:
         """Send `request` to the tracker at `url`, and provide its response. Redirects are never followed."""
+        if self.is_closed:
+            raise aiohttp.ClientConnectionError("the client was closed")
         tls = self._trusted_ca
         if request.login is not None:
             try:

@@ -156,9 +156,8 @@ class WatchStream:
         # in which no tracker worked.
         while True:
             for url in self._candidates.ranked(self._clock()):
-                if (
-                    self._exchange.is_closed
-                ):  # For example, a changed setting has restarted the client's owner.
+                # A changed setting, for example, restarts the client's owner.
+                if self._exchange.is_closed:
                     raise Unavailable(
                         "The connection to the trackers was closed.", hint="Start the watch again."
                     )

@@ -58,7 +58,7 @@ async def find_reachable_address(
         async with _answering([port, raft_port]) as nonce:
             reached = await _ask_to_connect(inviter, secret, addresses, nonce)
         if reached is None:
-            # A private inviter is in this network, whose router may not lead back to its own external address.
+            # A private inviter is in this network, whose router may have no hairpin NAT.
             is_nearby = is_private(inviter_host) and not is_loopback(inviter_host)
             working = candidates[-1:] if is_nearby else candidates
         else:

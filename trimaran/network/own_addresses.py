@@ -13,9 +13,8 @@ LOOPBACK: Final = "127.0.0.1"
 HOSTS_MAX: Final = 4
 # An IPv4 and an IPv6 documentation address (RFC 5737, RFC 3849), which only the default route matches.
 DEFAULT_ROUTE_PROBES: Final = ("192.0.2.1", "2001:db8::1")
-# Name prefixes of the interfaces that lead only to this device, its containers and its virtual machines.
+# Name prefixes of the interfaces that lead only to this device's containers and virtual machines.
 _VIRTUAL_INTERFACES: Final = (
-    "lo",
     "docker",
     "br-",
     "virbr",
@@ -70,7 +69,9 @@ def _interfaces() -> list[IPv4Interface]:
         IPv4Interface((address.ip, address.network_prefix))
         for adapter in ifaddr.get_adapters()
         for address in adapter.ips
-        if isinstance(address.ip, str) and not adapter.name.startswith(_VIRTUAL_INTERFACES)
+        if isinstance(address.ip, str)
+        and adapter.name not in ("lo", "lo0")
+        and not adapter.name.startswith(_VIRTUAL_INTERFACES)
     ]
 
 
