@@ -6,6 +6,7 @@ Importing this module takes a tenth of a second, so `PortMapping` does that only
 from __future__ import annotations
 
 import asyncio
+import re
 from contextlib import suppress
 from ipaddress import IPv4Address
 from typing import Any, Final
@@ -34,6 +35,8 @@ _CONNECTION_TYPES: Final = (
     "urn:schemas-upnp-org:service:WANIPConnection:",
     "urn:schemas-upnp-org:service:WANPPPConnection:",
 )
+# A parser copies a default attribute or a namespace into every element, so a small document could fill the memory.
+_EXPANDING_XML: Final = re.compile(r"""<!DOCTYPE|=\s*+(?:"[^"]{256}|'[^']{256})""")
 # Error codes of WANIPConnection:1, section 2.4.16.
 _PORT_IS_TAKEN: Final = 718
 _ONLY_PERMANENT_LEASES: Final = 725
@@ -68,7 +71,8 @@ class _GatewayRequester(UpnpRequester):
                 if self._received_bytes > RECEIVED_BYTES_MAX:
                     raise aiohttp.ClientPayloadError("the responses are too large")
                 body += part
-        return HttpResponse(response.status, response.headers, body.decode(errors="replace"))
+        text = body.decode(errors="replace")
+        return HttpResponse(response.status, response.headers, "" if _EXPANDING_XML.search(text) else text)
 
 
 async def request_mapping(port: int, external_port: int, seconds: int) -> Mapping:

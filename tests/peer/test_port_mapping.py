@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import tracemalloc
 from contextlib import suppress
 from unittest.mock import AsyncMock
 
@@ -40,7 +41,7 @@ def upnp_description(device: str) -> str:
     return f'<root xmlns="urn:schemas-upnp-org:device-1-0"><device>{device}</device></root>'
 
 
-@pytest.mark.parametrize("attack", ["nested", "endless", "other host"])
+@pytest.mark.parametrize("attack", ["nested", "endless", "other host", "long namespace"])
 async def test_a_hostile_upnp_gateway_causes_only_an_error(
     attack: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -52,6 +53,9 @@ async def test_a_hostile_upnp_gateway_causes_only_an_error(
         if attack == "nested":
             nested = "<deviceList><device>" * 1500 + "</device></deviceList>" * 1500
             return web.Response(text=upnp_description(nested))
+        if attack == "long namespace":
+            tags = "".join(f"<a{number}/>" for number in range(2000))
+            return web.Response(text=upnp_description(f'<x xmlns="{"x" * 100_000}">{tags}</x>'))
         if attack == "other host":
             service = f"<service><SCPDURL>http://localhost:{request.url.port}/</SCPDURL></service>"
             return web.Response(text=upnp_description(f"<serviceList>{service}</serviceList>"))
@@ -68,6 +72,11 @@ async def test_a_hostile_upnp_gateway_causes_only_an_error(
     async with TestServer(app) as server:
         monkeypatch.setattr(upnp, "default_gateway", lambda: "127.0.0.1")
         monkeypatch.setattr(upnp, "_find_description", AsyncMock(return_value=str(server.make_url("/"))))
-        with pytest.raises(OSError, match="UPnP"):
-            await upnp.request_mapping(7300, 7300, 60)
+        tracemalloc.start()
+        try:
+            with pytest.raises(OSError, match="UPnP"):
+                await upnp.request_mapping(7300, 7300, 60)
+            assert tracemalloc.get_traced_memory()[1] < 50 << 20
+        finally:
+            tracemalloc.stop()
     assert hosts == ["127.0.0.1"] and sent_bytes < 50 << 20
