@@ -13,9 +13,9 @@ from types import SimpleNamespace
 from typing import Any, Final
 
 from peer.sharing.listener import LimitedServer
-from peer.tracker import network_monitor
 from peer.tracker.relay_client import RelayClient
 from trimaran.network import dialing
+from trimaran.network import monitor as network_monitor
 
 from . import tls
 from .loop import LOOP, Process, current_process, patch
@@ -209,9 +209,8 @@ def install() -> None:
 
     tls.install()
     patch(socket, getaddrinfo=resolve)
-    patch(
-        network_monitor, source_address_for=lambda *_: ""
-    )  # The real device's routes must not affect a run.
+    # The real device's routes must not affect a run.
+    patch(network_monitor, default_route_addresses=lambda: ("", ""))
     patch(LOOP, create_connection=NETWORK.connect)
     patch(dialing, connect_to_ip=open_socket)
     patch(RelayClient, relay_urls=lambda _: [])  # The simulated tracker has no relay.

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import importlib
 import logging
+import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from ipaddress import ip_address
@@ -17,6 +18,7 @@ from typing import Final
 
 from peer.router import nat_pmp
 from peer.router.mapping import Mapping
+from trimaran.network.monitor import NetworkMonitor
 
 log = logging.getLogger("trimaran.peer.router")
 
@@ -80,10 +82,15 @@ class PortMapping:
         self._on_address(address)
 
     async def run(self) -> None:
-        """Renew the mapping periodically, until cancelled."""
+        """Renew the mapping periodically, and after sleep or a change of network, until cancelled."""
+        monitor = NetworkMonitor()
         while True:
             lease_seconds = self._mapping.seconds if self._mapping is not None else LEASE_SECONDS
-            await asyncio.sleep(max(RENEW_SECONDS_MIN, min(RENEW_SECONDS, lease_seconds / 2)))
+            due = time.monotonic() + min(RENEW_SECONDS, lease_seconds / 2)
+            while True:
+                await asyncio.sleep(RENEW_SECONDS_MIN)
+                if monitor.poll() or time.monotonic() >= due:
+                    break
             await self.renew()
 
     async def close(self) -> None:

@@ -30,10 +30,10 @@ from peer.tracker.credentials import Credentials
 from peer.tracker.events import TrackerEvents
 from peer.tracker.group_view import GroupViews
 from peer.tracker.group_watch import GroupWatch
-from peer.tracker.network_monitor import NetworkMonitor
 from peer.tracker.relay_client import RelayClient
 from peer.tracker.saved_permissions import SavedPermissions
 from peer.tracker.swarm_listeners import SwarmListeners
+from trimaran.network.monitor import NetworkMonitor
 from trimaran.tasks import cancel_and_wait
 
 log = logging.getLogger("trimaran.peer.trackers")
