@@ -22,7 +22,7 @@ from yarl import URL
 from cluster.client.http_exchange import classify_failure
 from trimaran.formatting import format_count
 from trimaran.hints import command_line
-from trimaran.network.addresses import is_ip_address, is_private
+from trimaran.network.addresses import is_ip_address, is_loopback, is_private
 from trimaran.network.dialing import open_directly, open_through_proxy
 from trimaran.network.lifo_connector import tracker_dialer
 from trimaran.network.own_addresses import LOOPBACK, default_route_addresses
@@ -58,10 +58,13 @@ def describe_failure(check: NetworkCheck) -> str:
     return f"The {step.name} check for {check.target} failed: {step.detail}. {step.hint}".strip()
 
 
-def _describe_missing_route() -> str:
+def _describe_missing_route(host: str) -> str | None:
+    """Return advice if this device has no network, or lacks the IP version of a host."""
     has_ipv4, has_ipv6 = (address != LOOPBACK for address in default_route_addresses())
-    if has_ipv4 == has_ipv6:
+    if not has_ipv4 and not has_ipv6:
         return "Connect this device to a network."
+    if (has_ipv4 and has_ipv6) or (is_ip_address(host) and (":" in host) == has_ipv6):
+        return None
     present, missing = ("IPv4", "IPv6") if has_ipv4 else ("IPv6", "IPv4")
     return (
         f"This network has only {present}, and that address needs {missing}. Use another network, or a VPN."
@@ -130,10 +133,14 @@ class _Diagnosis:
         return opened
 
     def _tcp_hint(self, error: OSError) -> str:
-        if error.errno == errno.ENETUNREACH:
-            return _describe_missing_route()
+        if error.errno == errno.ENETUNREACH and (advice := _describe_missing_route(self._host)):
+            return advice
         if isinstance(error, ConnectionRefusedError):
-            return "No tracker is running at that address."
+            hairpin = (
+                " If it is this network's own public address, the router may accept it only from outside."
+            )
+            is_public = not (is_private(self._host) or is_loopback(self._host))
+            return f"No tracker is running at that address.{hairpin if is_public else ''}"
         if is_private(self._host):
             return "That address works only within the tracker's network, and while its device is on."
         return (

@@ -113,12 +113,10 @@ def _unreachable_error(
     else:
         remedy = (
             f"That address is private. If the old tracker is in this network, open {ports} in the firewall. "
-            f"Otherwise forward them, and name the public address or host name: {command_line('config', 'advertise', 'HOST:7300')}"
+            f"Otherwise forward them, and name the public address or host name with `{command_line('config', 'advertise', 'HOST:7300')}`."
         )
         if not mappings:
-            remedy = (
-                f"{remedy}\nOr ask the router to forward them: {command_line('config', 'map_port', 'true')}"
-            )
+            remedy = f"{remedy} Or let the router forward them, with `{command_line('config', 'map_port', 'true')}`."
     router_problems = dict.fromkeys(mapping.report for mapping in mappings if not mapping.address)
     return UnavailableError(
         f"The old tracker cannot connect to this device at {' or '.join(failed)}. Nothing was changed, and the invite is still valid.",

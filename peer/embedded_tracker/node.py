@@ -211,6 +211,8 @@ def tracker_report(home: Path, nodes: Mapping[str, bool]) -> str:
     `nodes` says whether each node of the cluster is reachable, by node id. It is empty if no tracker responded.
     """
     config = load_config(tracker_folder(home))
+    if nodes and config.node_id not in nodes and config.folder.successor_file.exists():
+        return "Another device has taken over from this device's tracker."
     if nodes and not nodes.get(config.node_id):
         return (
             "This device's tracker is not running, or is not connected to the cluster. "

@@ -258,6 +258,14 @@ def test_netcheck_names_the_ip_version_that_a_network_lacks(internet: Internet) 
     person = person_on(internet, "ana", internet.ipv6_only_host())
     checked = person.run("netcheck", "--trackers", "11.77.0.99:443")
     assert checked.returncode == 6 and "only IPv6" in checked.stdout
+    router = internet.router()
+    run_on(
+        router,
+        "nft add table ip deny; nft 'add chain ip deny in { type filter hook prerouting priority 0; }'",
+    )
+    run_on(router, "nft add rule ip deny in ip daddr 10.99.0.1 reject with icmp net-unreachable")
+    checked = person_on(internet, "ben", internet.host(router)).run("netcheck", "--trackers", "10.99.0.1:443")
+    assert "within the tracker's network" in checked.stdout
 
 
 @long
