@@ -17,12 +17,18 @@ from msgspec import Struct
 
 from cluster.api import types as t
 from peer.home.state_db import StateDatabase
+from peer.paths import path_in_share
 from peer.rpc.folders import default_parent
 from peer.rpc.host import Host, handles
 from peer.rpc.shares.files import list_files
 from peer.rpc.shares.sync import default_path
+from peer.rpc.shares.unshared import LISTED_MAX
+from peer.session.engine import Engine
+from peer.storage.index import FileStatus
 from peer.storage.unsafe_paths import first_unsafe_path
+from peer.sync.planning.situation import Presence
 from peer.sync.state.folder_settings import has_content
+from peer.sync.state.local_state import Observation
 from trimaran.reports import SharedFile, SyncOffer
 from trimaran.rpc.sync import Sync
 
@@ -61,6 +67,9 @@ class SyncTarget(Struct, frozen=True):
     path: str
     # Whether the directory has files that the user may not expect two-way sync to publish.
     has_other_files: bool
+    deleted: list[
+        str
+    ]  # The first files that its working copy lacks. Two-way sync would delete them for everyone.
 
 
 async def sync_target(host: Host, group: str, name: str, path: str = "") -> SyncTarget:
@@ -74,13 +83,28 @@ async def sync_target(host: Host, group: str, name: str, path: str = "") -> Sync
     own_paths = [
         copy.path for copy in copies if copy.group.id == group_id and copy.base and not copy.is_removed
     ]
-    if not path:
+    is_chosen = bool(path)
+    if not is_chosen:
         path = own_paths[-1] if own_paths else str(await default_path(host, group, name))
     real_path = await asyncio.to_thread(os.path.realpath, path)
     # Other members can rename a share, so its name does not tell the user where a working copy elsewhere is.
     expected = await asyncio.to_thread(_real_default_path, host.options.home_folder, group, name)
-    is_expected_copy = real_path == expected and real_path in own_paths
-    return SyncTarget(path, not is_expected_copy and await asyncio.to_thread(has_content, real_path))
+    observation = await _scan(engine, real_path)
+    # The action that passes a path has already named the added files.
+    has_unseen_files = not is_chosen and bool(observation.added or observation.extras)
+    is_expected_copy = real_path == expected and real_path in own_paths and not has_unseen_files
+    has_other_files = not is_expected_copy and await asyncio.to_thread(has_content, real_path)
+    missing = sorted(path for path, row in observation.modified.items() if row.status is FileStatus.MISSING)
+    return SyncTarget(path, has_other_files, [path_in_share(path) for path in missing[:LISTED_MAX]])
+
+
+async def _scan(engine: Engine, path: str) -> Observation:
+    """Return the local changes of the working copy at a path. They are empty if there is none, or if it is gone."""
+    for live in engine.sync.copies.at(path):
+        await engine.sync.scanner.scan_all([live], skips_locked=True)
+        if live.local.observation.presence is Presence.PRESENT:
+            return live.local.observation
+    return Observation()
 
 
 def _real_default_path(home: Path, group: str, name: str) -> str:
@@ -95,7 +119,7 @@ async def list_offers(host: Host, group: str) -> list[SyncOffer]:
     for share in (share for share_id, share in folders.items() if share_id in offered):
         target = await sync_target(host, group, share.name)
         # Another member has chosen the name, and syncing an existing directory would publish its files.
-        if not target.has_other_files:
+        if not target.has_other_files and not target.deleted:
             offers.append(
                 SyncOffer(
                     share_id=share.share_id, name=share.name, size_bytes=share.size_bytes, path=target.path

@@ -8,11 +8,10 @@ import { formatList, formatSize, pluralize } from "/format.js";
 import { HistoryBudget } from "/history_budget.js";
 import { runJob, runSingleJob } from "/jobs.js";
 import { canWrite } from "/roles.js";
-import { startSync } from "/selective_sync.js";
+import { LISTED_MAX, startSync } from "/selective_sync.js";
 import { sharePath } from "/sharing.js";
 
 const ITEMS_SHOWN = 3;
-const CHANGES_MAX = 100; // The daemon lists at most this many changes of a working copy.
 
 /** Offers to sync the two-way `folders` with one click. */
 export function SyncOffer({ group, folders, defaultFolder }) {
@@ -66,7 +65,10 @@ export function UnsharedFiles({ group, files, unshared }) {
 function UnsharedItem({ group, files, item }) {
   const [busy, , run] = useAction();
   const { name, path, kind, changes } = item;
-  const file = changes.length > 0 && files.find((share) => share.name === name);
+  // A directory that has the name of a two-way folder can be synced with it, even if it is no working copy.
+  const file = files.find(
+    (share) => share.name === name && (changes.length > 0 || (share.is_two_way && kind === "folder")),
+  );
   const button = (label, work) =>
     html`<button class="small" disabled=${busy} onClick=${() => run(work)}>${label}</button>`;
   const action = () => {
@@ -86,10 +88,10 @@ function UnsharedItem({ group, files, item }) {
     return html`<span>Ask ${file.owner || group.owner} to let all members edit it.</span>`;
   };
   let description = `saved in ${path.split("/").at(-2)}, outside the shared folders`;
-  if (file && kind === "folder") {
+  if (changes.length > 0 && kind === "folder") {
     const names = changes.map((changed) => changed.split("/").pop());
-    description = `your changes to ${formatList(names, "and", names.length < CHANGES_MAX ? undefined : Infinity)}`;
-  } else if (file) {
+    description = `your changes to ${formatList(names, "and", names.length < LISTED_MAX ? undefined : Infinity)}`;
+  } else if (changes.length > 0) {
     description = "your changes";
   }
   return html`<li class="row" aria-label=${name}><${Icon} name=${iconOf(item)}/>

@@ -11,7 +11,7 @@ from testkit.browser_steps import click
 from testkit.files import arrives, names, write
 from testkit.peers.devices import Devices
 from testkit.peers.web_ui import web_ui
-from testkit.waiting import eventually
+from testkit.waiting import eventually, until
 
 pytestmark = pytest.mark.slow
 
@@ -124,7 +124,27 @@ async def test_an_offer_neither_creates_an_unsafe_directory_nor_publishes_anothe
         _, target = await page.ask(
             "POST", "/api/do/ui.sync_target", json={"group": "boats", "name": "contract"}
         )
-        assert target["result"] == {"path": str(home_folder / "Documents/contract"), "has_other_files": True}
+        assert target["result"] == {
+            "path": str(home_folder / "Documents/contract"),
+            "has_other_files": True,
+            "deleted": [],
+        }
+
+
+async def test_syncing_a_pruned_download_asks_before_it_deletes(
+    devices: Devices, browser: Browser, home_folder: Path
+) -> None:
+    ana, ben = await devices.add("ana"), await devices.add("ben")
+    anas = write(home_folder / "anas", kept="kept", pruned="pruned")
+    await ana.sync.add("boats/Docs", anas)
+    await ben.get("boats/Docs", home_folder / "Trimaran/boats")
+    (home_folder / "Trimaran/boats/Docs/pruned").unlink()
+    write(home_folder / "Trimaran/boats/Docs", added="added")
+    page = await browser.open(await ben.ui())
+    await click(page, "Sync to this device", "Sync both ways")
+    await page.get_by_role("dialog").get_by_text("You have deleted pruned from").wait_for()
+    await click(page, "Delete and sync")
+    await until(lambda: names(anas) == {"kept", "added"})
 
 
 async def test_only_work_that_nothing_publishes_is_unshared(devices: Devices, home_folder: Path) -> None:
