@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+from itertools import chain
 from pathlib import Path
 
 from peer.errors import require_valid_name
@@ -18,7 +19,7 @@ from peer.rpc.shares import conflicts, files, folder_edits, spooling, versions, 
 from peer.storage.trash import TRASH
 from peer.web import browsing, file_manager
 from peer.web.write_locations import check_directory, check_share_path
-from trimaran.errors import ConflictError, NotFoundError
+from trimaran.errors import ConflictError, NotFoundError, TrimaranError
 from trimaran.reports import TrashEntry
 
 
@@ -47,10 +48,19 @@ class LocalFiles:
         await conflicts.resolve_conflict(self._host, live, path, keep)
 
     async def move_path(self, group: str, name: str, path: str, new_path: str) -> None:
+        if errors := await self._move(group, name, {path: new_path}):
+            raise errors[path]
+
+    async def move_paths(self, group: str, name: str, new_paths: dict[str, str]) -> dict[str, str]:
+        """Move several entries, and return for each that has stayed why."""
+        errors = await self._move(group, name, new_paths)
+        return {path: error.message.removesuffix(" Nothing was changed.") for path, error in errors.items()}
+
+    async def _move(self, group: str, name: str, new_paths: dict[str, str]) -> dict[str, TrimaranError]:
         live = await folder_edits.publishing_copy(self._host, group, name)
-        for inner in (path, new_path):
-            await check_directory(Path(live.copy.path, inner).parent)
-        await folder_edits.move_path(self._host, live, path, new_path)
+        for parent in {Path(live.copy.path, path).parent for path in chain(*new_paths.items())}:
+            await check_directory(parent)
+        return await folder_edits.move_paths(self._host, live, new_paths)
 
     async def delete_file(self, group: str, name: str, path: str) -> None:
         live = await folder_edits.publishing_copy(self._host, group, name)

@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Mapping
+from itertools import chain
 from pathlib import Path
 
 from peer.errors import require_valid_name
 from peer.paths import check_name, covering_path, parent_of, path_in_share
+from peer.rpc.errors import user_error
 from peer.rpc.host import Host
 from peer.rpc.shares.conflicts import change_files, keeping_private
 from peer.rpc.shares.new_paths import check_new_path
 from peer.rpc.shares.spooling import spool_upload
 from peer.storage import sqlite_files
+from peer.storage.store import Store
 from peer.storage.trash import Trash, make_trash
 from peer.storage.unsafe_paths import reject_homes
 from peer.sync.private_paths import private_paths_of
@@ -22,8 +25,10 @@ from trimaran.errors import (
     ConflictError,
     DeniedError,
     NotFoundError,
+    TrimaranError,
     usage_error,
 )
+from trimaran.formatting import format_names
 from trimaran.system.entries import PROCESS_UMASK, Tree, rename_new
 
 
@@ -105,53 +110,70 @@ async def delete_file(host: Host, live: LiveCopy, path: str) -> None:
     await change_files(host, live, delete, f"deleted {source!r} in the web UI", [source])
 
 
-async def move_path(host: Host, live: LiveCopy, path: str, new_path: str) -> None:
-    """Move a synced file or directory within its working copy, replacing nothing. Raises `TrimaranError` and `OSError`."""
-    copy, store, folder = live.copy, (await host.engine()).store, live.synced_folder
+async def move_paths(host: Host, live: LiveCopy, new_paths: Mapping[str, str]) -> dict[str, TrimaranError]:
+    """Move synced files or directories within their working copy, replacing nothing. Return the errors by old path.
+
+    One scan follows all moves, so that they are published together, and none looks like a deletion.
+    """
+    store, errors = (await host.engine()).store, {}
+
+    def move_all(_: Trash) -> None:
+        for path, new_path in new_paths.items():
+            try:
+                _move(store, live, path, new_path)
+            except (TrimaranError, OSError) as error:
+                errors[path] = user_error(error, host.home.folder)
+
+    # An invalid path must not reach the scanner.
+    for path in chain(*new_paths.items()):
+        _check_names(path)
+    changed = [f"{live.copy.top}/{path}" for path in chain(*new_paths.items())]
+    moves = format_names([f"{path!r} to {new_path!r}" for path, new_path in new_paths.items()])
+    await change_files(host, live, move_all, f"asked to move {moves} in the web UI", changed)
+    return errors
+
+
+def _move(store: Store, live: LiveCopy, path: str, new_path: str) -> None:
+    """Move one entry. Blocks, and raises `TrimaranError` and `OSError`."""
+    copy, folder = live.copy, live.synced_folder
     if folder is None:
         raise _not_synced_error(path)
-    _check_names(path)
-    _check_names(new_path)
-    await asyncio.to_thread(reject_homes, host.home.folder, Path(copy.path, path))
+    reject_homes(store.home.folder, Path(copy.path, path))
     if covering_path(new_path, [path]):
         raise usage_error(f"{path} cannot be moved into itself. Nothing was changed.")
     source, target = f"{copy.top}/{path}", f"{copy.top}/{new_path}"
-
-    def move(_: Trash) -> None:
-        if not any(covering_path(known, [source]) for known in store.index.rows_around(copy, [source])):
-            raise _not_synced_error(path)
-        private_paths = private_paths_of(store, copy, folder)
-        if private_paths.leaves_out(target, is_folder=(copy.parent / source).is_dir()):
-            raise DeniedError(
-                f"{new_path} is not synced, so this would delete {path} for everyone. Nothing was changed.",
-                code="private-path",
-                hint="Choose another name or folder.",
-            )
-        if private := private_paths.exposed_by_move(source, target):
-            raise DeniedError(
-                f"This would publish {path_in_share(private)}, which is ignored, excluded or secret. Nothing was changed.",
-                code="private-path",
-                hint="Move that file out of the folder first.",
-            )
-        root = copy.parent / source
-        moved = [root, *root.rglob("*")]
-        # A relative link that changes its place could lead out of the share.
-        if parent_of(path) != parent_of(new_path) and any(inner.is_symlink() for inner in moved):
-            raise DeniedError(
-                f"{path} has symbolic links. Nothing was changed.",
-                code="unsafe-link",
-                hint="Move it in your file manager.",
-            )
-        check_new_path(store, live, target, root)
-        for inner in filter(Path.is_file, moved):
-            sqlite_files.require_closed(str(inner))
-        try:
-            with keeping_private(live, source, target), Tree(copy.parent) as old, Tree(copy.parent) as new:
-                rename_new(old.at(source), new.at(target))
-        except FileExistsError:
-            raise _exists_error(new_path) from None
-
-    await change_files(host, live, move, f"moved {source!r} to {target!r} in the web UI", [source, target])
+    if not any(covering_path(known, [source]) for known in store.index.rows_around(copy, [source])):
+        raise _not_synced_error(path)
+    private_paths = private_paths_of(store, copy, folder)
+    if private_paths.leaves_out(target, is_folder=(copy.parent / source).is_dir()):
+        raise DeniedError(
+            f"{new_path} is not synced, so this would delete {path} for everyone. Nothing was changed.",
+            code="private-path",
+            hint="Choose another name or folder.",
+        )
+    if private := private_paths.exposed_by_move(source, target):
+        raise DeniedError(
+            f"This would publish {path_in_share(private)}, which is ignored, excluded or secret. Nothing was changed.",
+            code="private-path",
+            hint="Move that file out of the folder first.",
+        )
+    root = copy.parent / source
+    moved = [root, *root.rglob("*")]
+    # A relative link that changes its place could lead out of the share.
+    if parent_of(path) != parent_of(new_path) and any(inner.is_symlink() for inner in moved):
+        raise DeniedError(
+            f"{path} has symbolic links. Nothing was changed.",
+            code="unsafe-link",
+            hint="Move it in your file manager.",
+        )
+    check_new_path(store, live, target, root)
+    for inner in filter(Path.is_file, moved):
+        sqlite_files.require_closed(str(inner))
+    try:
+        with keeping_private(live, source, target), Tree(copy.parent) as old, Tree(copy.parent) as new:
+            rename_new(old.at(source), new.at(target))
+    except FileExistsError:
+        raise _exists_error(new_path) from None
 
 
 def _check_names(path: str) -> None:

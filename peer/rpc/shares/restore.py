@@ -67,12 +67,33 @@ async def remove(host: Host, shared: str) -> t.Done:
         )
     if number is not None:
         raise usage_error("Only a whole version can be withdrawn. Nothing was changed.")
+    return await remove_paths(host, group, name, [path], keeps_parents=False)
+
+
+async def remove_paths(
+    host: Host, group: str, name: str, paths: list[str], *, keeps_parents: bool = True
+) -> t.Done:
+    """Publish one version of a folder without these paths. Raises `TrimaranError` if it has none of them.
+
+    With `keeps_parents`, a directory that loses its last entry stays, as it does in a file manager.
+    """
+    if not paths or not all(paths):
+        raise usage_error("Name the paths to delete. Nothing was changed.")
     engine, history = await host.engine(), await read_history(host, group, name)
     parent = await engine.downloads.fetch_manifest(history[-1], engine.timings.give_up_seconds)
-    deletions = await asyncio.to_thread(lambda: {entry.path: None for entry in parent.subtree(path)})
+    deletions = await asyncio.to_thread(
+        lambda: {entry.path: None for path in paths for entry in parent.subtree(path)}
+    )
     if not deletions:
-        raise _no_such_path(history[-1], path)
+        raise _no_such_path(history[-1], paths[0])
     manifest = await asyncio.to_thread(parent.edited, deletions, parent.busy)
+    if keeps_parents:
+        parents = {parent_of(path) for path in paths if parent.has_path(path)} - {""}
+        emptied = {path for path in parents if not manifest.has_path(path)} - set(paths)
+        innermost = emptied.difference(with_ancestors(map(parent_of, emptied)))
+        manifest = await asyncio.to_thread(
+            manifest.edited, {path: FolderEntry(path) for path in innermost}, parent.busy
+        )
     published = await _publish_edit(
         engine, history, parent, manifest, "", is_restore=False, is_seeded_by_replica=False
     )

@@ -1,10 +1,10 @@
 // The dialogs that rename, move and delete entries of a folder that this device syncs.
 
 import { html, useState } from "/preact.js";
-import { callAction } from "/api.js";
+import { ApiError, callAction } from "/api.js";
 import { Dialog, ErrorNote, Icon, SafeName, showDialog, showPrompt, showToast } from "/components.js";
-import { formatList, pluralize } from "/format.js";
-import { runJob } from "/jobs.js";
+import { NAMES_SHOWN, formatList, pluralize } from "/format.js";
+import { runSingleJob } from "/jobs.js";
 import { useQuery } from "/queries.js";
 import { shareRef } from "/routes.js";
 
@@ -12,12 +12,6 @@ const nameOf = (entry) => entry.path.split("/").pop();
 const parentsOf = (entry) => entry.path.split("/").slice(0, -1);
 const isIn = (entry, folder) => parentsOf(entry).join("/") === folder.join("/");
 const titleOf = (entries) => (entries.length === 1 ? nameOf(entries[0]) : pluralize(entries.length, "item"));
-const forEachEntry = (label, entries, work) =>
-  runJob(
-    label,
-    entries.map((entry) => ({ name: nameOf(entry), entry })),
-    ({ entry }) => work(entry),
-  );
 const move = ({ group, name, path }, parts) =>
   callAction("ui.move", { group, name, path, new_path: parts.join("/") });
 
@@ -64,28 +58,44 @@ export async function deleteEntries(entries) {
     yes: "Delete",
     danger: true,
   });
-  // A folder is deleted in the group, so that its ignored and unpublished files stay on this device. Folders come
-  // first, because their versions could otherwise conflict with the one that publishes the deleted files.
-  const ordered = entries.toSorted((a, b) => (a.kind === "file") - (b.kind === "file"));
-  const remove = ({ group, name, path, kind }) =>
-    kind === "file"
+  // The deletion happens in the group, so that a folder's ignored and unpublished files stay on this device, and no
+  // question about a mass deletion follows. One file is deleted here, which also works offline.
+  const [{ group, name, path, kind }] = entries;
+  const remove = () =>
+    isOne && kind === "file"
       ? callAction("ui.delete_file", { group, name, path })
-      : callAction("client.rm", { shared: `${shareRef({ group, name })}/${path}` });
-  return isConfirmed && forEachEntry("Deleting", ordered, remove);
+      : callAction("ui.remove_paths", { group, name, paths: entries.map((entry) => entry.path) });
+  return isConfirmed && runSingleJob("Deleting", { name: titleOf(entries) }, remove);
 }
 
-/** Ask for a folder, and move entries of one share there. Resolves to whether all of them were moved. */
+/** Ask for a folder, and move entries of one share there. Resolves to whether any may have moved. */
 export async function moveEntries(entries) {
   const target = await showDialog((close) => html`<${MoveDialog} entries=${entries} onClose=${close}/>`);
   if (!target) {
     return false;
   }
   const moving = entries.filter((entry) => !isIn(entry, target));
-  const isDone = await forEachEntry("Moving", moving, (entry) => move(entry, [...target, nameOf(entry)]));
-  if (isDone) {
-    showToast(`Moved ${titleOf(moving)} to ${target.at(-1) ?? entries[0].name}.`);
-  }
-  return isDone;
+  const [{ group, name }] = entries;
+  const newPaths = moving.map((entry) => [entry.path, [...target, nameOf(entry)].join("/")]);
+  let isAttempted = false;
+  await runSingleJob("Moving", { name: titleOf(moving) }, async () => {
+    const errors = await callAction("ui.move_paths", {
+      group,
+      name,
+      new_paths: Object.fromEntries(newPaths),
+    });
+    isAttempted = true;
+    const reasons = Object.values(errors);
+    if (reasons.length) {
+      const movedCount = moving.length - reasons.length;
+      throw new ApiError({
+        message: `Moved ${movedCount} of ${pluralize(moving.length, "item")}.`,
+        details: reasons.slice(0, NAMES_SHOWN),
+      });
+    }
+    showToast(`Moved ${titleOf(moving)} to ${target.at(-1) ?? name}.`);
+  });
+  return isAttempted;
 }
 
 /** `onClose` gets the chosen folder, as the folder names below the share, or nothing. */

@@ -111,8 +111,9 @@ async def test_move_and_delete_several_files(devices: Devices, browser: Browser,
     await assert_accessible(page)
     await click(page, "Move…")
     await click(dialog, "Final", "Move here")
-    await page.get_by_text("b.txt: Final/b.txt exists already.").wait_for()
-    await click(page, "OK", "Clear")
+    await page.get_by_text("Moved 2 of 3 items.").wait_for()
+    await page.get_by_text("Final/b.txt exists already.").wait_for()
+    await click(page, "OK")
     await arrives(bens / "Final/a.txt", "text")
     await arrives(bens / "Final/Logo/a.svg", "text")
     assert (anas / "b.txt").read_text() == "mine" and (anas / "Final/b.txt").read_text() == "text"
@@ -125,6 +126,32 @@ async def test_move_and_delete_several_files(devices: Devices, browser: Browser,
     await dialog.get_by_text("Drafts, b.txt and c.txt are deleted for everyone.").wait_for()
     await click(dialog, "Delete")
     await until(lambda: names(bens) == names(anas) == {"Final"})
+
+
+async def test_moving_and_deleting_most_files_raises_no_question(
+    devices: Devices, browser: Browser, home_folder: Path
+) -> None:
+    ana, ben = await devices.add("Ana"), await devices.add("Ben")
+    photos = {f"{number}.txt": f"photo {number}" for number in range(150)}
+    anas, bens = write(home_folder / "anas", photos | {"Old/keep": "kept"}), home_folder / "bens"
+    await ana.sync.add("boats/Campaign", anas)
+    await ben.sync.add("boats/Campaign", bens)
+    page = await browser.open(await ana.ui())
+    await page.get_by_role("link", name="Campaign").click()
+    await page.get_by_label("Old is synced").wait_for()
+    await page.locator("thead").get_by_role("checkbox").check()
+    await page.get_by_role("row", name="Old").get_by_role("checkbox").uncheck()
+    await click(page, "Move…")
+    await click(page.get_by_role("dialog"), "Old", "Move here")
+    await until(lambda: names(bens) == {"Old"} and len(names(bens / "Old")) == 151)
+
+    await page.get_by_role("link", name="Old", exact=True).click()
+    await page.get_by_text("151 items").wait_for()
+    await page.get_by_label("0.txt is synced", exact=True).wait_for()
+    await page.locator("thead").get_by_role("checkbox").check()
+    await click(page, "Delete")
+    await click(page.get_by_role("dialog"), "Delete")
+    await until(lambda: not names(bens / "Old") and not names(anas / "Old"))
 
 
 async def test_search_the_trash(devices: Devices, browser: Browser, home_folder: Path) -> None:
