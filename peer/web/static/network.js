@@ -13,7 +13,7 @@ const REMEDIES = {
     "It is behind another router, perhaps your provider's. Use a device in another network for this, such as a teammate's or a server.",
 };
 
-function RouterStatus({ device: { maps_ports, router } }) {
+function RouterStatus({ device: { maps_ports, router, is_operator } }) {
   if (router === "not-needed") {
     return html`<p class="quiet">This device already has a public address, so it does not need this.</p>`;
   }
@@ -22,7 +22,8 @@ function RouterStatus({ device: { maps_ports, router } }) {
       ${" "}Nobody gets a file without an invite or a link.</p>`;
   }
   if (router === "forwards") {
-    return html`<p class="state good">Your router lets others reach this device.</p>`;
+    return html`<p class="state good">Your router lets others reach this device.</p>
+      ${is_operator && html`<p class="quiet">Members in other networks can sync only while this stays on.</p>`}`;
   }
   return html`<p class="note waiting"><span><strong>Your router does not let others reach this device.</strong>
     ${" "}${REMEDIES[router]}</span></p>`;
@@ -65,8 +66,8 @@ export function LocalOnlyNote({ noun, isForTracker, onBack }) {
   const isSwitchHere = !isForTracker || device?.is_operator;
   return html`<div class="note waiting" role="alert">${
     isSwitchHere
-      ? html`<span class="grow">This ${noun} works only in your own network, such as your office or home.</span>
-        <button onClick=${onBack}>Make one that works anywhere</button>`
+      ? html`<span>This ${noun} works only in your own network, such as your office or home.</span>
+        <button onClick=${onBack}>${device?.maps_ports ? "See why" : "Make one that works anywhere"}</button>`
       : html`<span>This ${noun} works only in your team's network. For other places, the person whose device runs the
         ${" "}tracker must first turn on “${SWITCH_LABEL}” in Settings.</span>`
   }</div>`;

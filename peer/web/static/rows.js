@@ -30,6 +30,7 @@ const attention = (text, fields) => ({ tone: "waiting", text: withoutCommands(te
  *   text, why   The status text and its tooltip.
  *   tone        The CSS class of the text: "moving", "waiting" or "bad".
  *   isHere      The share is on this device.
+ *   isIncomplete  Some of its files could not be synced.
  *   isActive    A download exists that can be cancelled.
  *   part        The downloaded fraction, from 0 to 1.
  *   get         The label of the download button, if there is one.
@@ -70,6 +71,9 @@ export function shareStatus(file, { row, copy, start, problem, failure, missing 
     }
     // The panel of synced folders has the reason.
     if (row?.is_auto_published && row.state !== "missing") {
+      if (row.state === "complete" && row.reason && row.sync_state !== "up-to-date") {
+        return attention("Some files are not synced", { why: row.reason, isHere: true, isIncomplete: true });
+      }
       return isOld ? attention("You have an older version", HERE) : HERE;
     }
   }
@@ -357,6 +361,9 @@ export function Cells({ item, local, group, onOpen, hasCopies = true }) {
     if (status.get && file) {
       return html`<button class="plain get" title=${status.get} aria-label=${`${status.get} ${item.name}`}
         onClick=${onGet}><${Icon} name="down"/></button>`;
+    }
+    if (status.isIncomplete) {
+      return null;
     }
     // The tick promises that an edit reaches the group, so a download has another icon.
     if (status.isHere && local.row?.is_auto_published) {

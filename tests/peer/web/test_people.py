@@ -204,7 +204,7 @@ async def test_controls_depend_on_the_role_and_redundancy_tracks_the_replicas(
         await expect_in_checklist("run on the same device")
 
     await anas.get_by_role("link", name="Files").click()
-    assert "Create a public link" not in await menu_of(anas, "model")
+    assert "Create a public link" in await menu_of(anas, "model"), "the owner is offered to enable links"
     await anas.get_by_role("link", name="People").click()
     await button(anas, "Enable public links").click()
     await confirm(anas, "Enable")

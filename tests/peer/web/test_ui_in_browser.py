@@ -293,7 +293,7 @@ async def test_consent_covers_only_the_secrets_that_the_dialog_lists(
     await button(page, "Share it with all of boats").click()
     await page.get_by_text("/.netrc: ").wait_for()
     await button(page, "Exclude").click()
-    await wait_until_local(page, "project")
+    await page.get_by_label("project is synced").wait_for()
     assert await ana.file_paths("boats/project") == [".env"]
 
 
@@ -328,7 +328,7 @@ async def test_share_a_folder_then_search_and_download_parts_of_it(
     await assert_accessible(anas)
     await button(anas, "Share Shoot@1x").click()
     await button(anas, "Exclude").click()
-    await wait_until_local(anas, "Shoot@1x")
+    await anas.get_by_label("Shoot@1x is synced").wait_for()
 
     page, here = await browser.open(await ben.ui()), home_folder / "Trimaran/boats/Shoot@1x"
     await page.get_by_label("Search", exact=True).fill("img_2042")
@@ -478,7 +478,7 @@ async def test_rows_show_working_copies_and_ignore_the_local_replica(
     await ana.share(make_file(tmp_path, "N2/f", 3).parent, "boats", force=True)
     await page.get_by_text("Publishing paused").wait_for()
     await button(page, "Update N2").click()
-    await wait_until_local(page, "N2")
+    await page.get_by_label("N2 is synced").wait_for()
     assert (work / "f").stat().st_size == 3
     await button(page, "Download poster").click()
     await wait_until_local(page, "poster")
@@ -560,6 +560,7 @@ async def test_start_and_stop_syncing_a_group(
         assert await page.locator(".name bdi").evaluate_all(FIND_TRUNCATED_NAMES) == []
         await page.set_viewport_size({"width": 800, "height": 800})
         await page.get_by_role("link", name="Transfers").click()
+        await page.get_by_role("heading", name="Transfers").wait_for()
 
 
 async def test_every_synced_folder_is_listed_and_can_be_stopped(
