@@ -46,3 +46,16 @@ def unchanged_in(manifest: Manifest, losses: Mapping[str, PublishedLoss]) -> dic
         for path, loss in losses.items()
         if state_of(manifest.entry_at(path)[0]) == loss.after and (loss.after or not manifest.has_path(path))
     }
+
+
+def without_moves(
+    losses: Mapping[str, PublishedLoss], earlier: Manifest, later: Manifest
+) -> dict[str, PublishedLoss]:
+    """Drop the deleted files that have arrived at a new path, because the halves of a move can be in two versions."""
+    added = later.entries_not_in(earlier).items()
+    arrived = {
+        entry.file_hash
+        for path, entry in added
+        if isinstance(entry, FileEntry) and entry.size_bytes and not earlier.has_path(path)
+    }
+    return {path: loss for path, loss in losses.items() if loss.after or loss.before not in arrived}

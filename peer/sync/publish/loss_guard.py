@@ -25,7 +25,7 @@ from peer.sharing.offers import Offers
 from peer.storage.index import Row, RowChanges
 from peer.storage.store import Store
 from peer.sync.planning.losses import is_mass_loss, is_mass_revert, recent_tallies
-from peer.sync.planning.published_losses import losses_between, unchanged_in, with_later_loss
+from peer.sync.planning.published_losses import losses_between, unchanged_in, with_later_loss, without_moves
 from peer.sync.scan.scanner import Scanner
 from peer.sync.state import transitions
 from peer.sync.state.copies import WorkingCopies
@@ -163,14 +163,17 @@ class LossGuard:
 
     def _published_losses(self, copy: WorkingCopy) -> dict[str, PublishedLoss]:
         """Return the losses that this device has published within the window, and that the base still has. Blocks."""
-        losses = dict(copy.published_losses)
+        losses, first_parent = dict(copy.published_losses), None
         for tally in recent_tallies(copy.tallies, int(time.time() // 60)):
             for version in tally.versions:
                 parent = self._store.manifest(version.parent_manifest_id)
                 if parent is not None and (manifest := self._store.manifest(version.manifest_id)):
+                    first_parent = first_parent or parent
                     for path, loss in losses_between(parent, manifest, version.reverted_paths):
                         losses[path] = with_later_loss(losses.get(path), loss)
         base = self._store.manifest(copy.base.manifest_id) if copy.base else None
+        if base is not None and first_parent is not None:
+            losses = without_moves(losses, first_parent, base)
         return unchanged_in(base, losses) if base else losses
 
 
