@@ -62,7 +62,10 @@ export function NetworkSwitch({ isForTracker = false, onBusy = () => {} }) {
  * `NetworkSwitch`. `onBack` returns to the form, which has the switch.
  */
 export function LocalOnlyNote({ noun, isForTracker, onBack }) {
-  const device = useQuery("ui.device", {}, null, 0).data;
+  const { data: device, error } = useQuery("ui.device", {}, null, 0);
+  if (!device && !error) {
+    return null;
+  }
   const isSwitchHere = !isForTracker || device?.is_operator;
   return html`<div class="note waiting" role="alert">${
     isSwitchHere
