@@ -26,6 +26,7 @@ from cluster.node.certificates.renewal import CertificateRenewal
 from cluster.node.config import HostPort, NodeConfig, http_address, load_config, render_node_toml
 from cluster.node.errors import ConfigError
 from cluster.node.join import NodeAuthority
+from cluster.service.periodic_tasks import sleep_coalesced
 from cluster.service.rate_limits import resolve_quota_owner
 from cluster.service.service import Service
 from state_machine.state.rows import Peer
@@ -74,11 +75,10 @@ class AddressMonitor:
         notifier = asyncio.create_task(self._notify_loop())
         try:
             while True:
-                await asyncio.sleep(POLL_SECONDS)
+                await sleep_coalesced(POLL_SECONDS)
                 if await self.refresh_addresses():
                     await cancel_and_wait(notifier)
                     notifier = asyncio.create_task(self._notify_loop())
-                await asyncio.to_thread(self._save_last_contact)
         finally:
             await cancel_and_wait(notifier)
 
@@ -92,13 +92,22 @@ class AddressMonitor:
         config, port = self.config, self.config.http_listen.port
         nodes = [member.info for member in self._service.consensus.status().nodes]
         others = [http_address(node.http).host for node in nodes if node.node_id != config.node_id]
+
+        def read() -> tuple[list[str], str | None, bool, str]:
+            self._save_last_contact()
+            # Addresses with a route to the other nodes come first, so `hosts[0]` is the primary address. The external
+            # URL is that of the router's port mapping, and "" or None if there is no mapping.
+            folder = config.folder
+            return (
+                local_ip_addresses(others),
+                folder.external_url(),
+                folder.external_marker.exists(),
+                folder.handover(),
+            )
+
         try:
-            # Addresses with a route to the other nodes come first, so `hosts[0]` is the primary address.
-            hosts = await asyncio.to_thread(local_ip_addresses, others)
-            # The URL of the router's port mapping. It is "" or None if there is no mapping.
-            external_url = await asyncio.to_thread(config.folder.external_url)
-            is_external = await asyncio.to_thread(config.folder.external_marker.exists)
-            self._authority.handover = await asyncio.to_thread(config.folder.handover)
+            # Each call of a thread wakes the process several times, so one call does all file work of a poll.
+            hosts, external_url, is_external, self._authority.handover = await asyncio.to_thread(read)
         except OSError as error:
             _log.warning("cannot read this device's addresses: %s", error)
             return False
