@@ -13,6 +13,7 @@ from types import SimpleNamespace
 from typing import Any, Final
 
 from peer.sharing.listener import LimitedServer
+from peer.tracker.local_addresses import LocalAddresses
 from peer.tracker.relay_client import RelayClient
 from trimaran.network import dialing
 from trimaran.network import monitor as network_monitor
@@ -211,6 +212,7 @@ def install() -> None:
     patch(socket, getaddrinfo=resolve)
     # The real device's routes must not affect a run.
     patch(network_monitor, default_route_addresses=lambda: ("", ""))
+    patch(LocalAddresses, _local_urls=lambda _: [])
     patch(LOOP, create_connection=NETWORK.connect)
     patch(dialing, connect_to_ip=open_socket)
     patch(RelayClient, relay_urls=lambda _: [])  # The simulated tracker has no relay.

@@ -35,7 +35,9 @@ class Certificate(ssl.SSLContext):
     def getpeercert(self, binary_form: bool) -> bytes:
         return self._der
 
-    # The other methods are those of `TrustedCa`.
+    # The other members are those of `TrustedCa`.
+
+    has_ca_file = True
 
     def presenting(self, login: Login) -> Certificate:
         return _certificate(login.der)
