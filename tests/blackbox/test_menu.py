@@ -415,6 +415,8 @@ def test_progress_on_a_terminal(cluster: Cluster, terminal: Callable[..., Termin
         again.expect(DOWNLOAD_RESULT)
         assert again.exit_code() == 0
         assert "not seeding" in again.seen
+        # The daemon's process lingers after a typed command, but serves nothing, and a script's command ends it.
+        assert ben.ok("status")["listen"] is None
         assert not ben.has_daemon()
         assert (tmp_path / "out" / "big").read_bytes() == source.read_bytes()
     finally:

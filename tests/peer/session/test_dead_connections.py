@@ -71,6 +71,7 @@ async def test_no_old_connection_to_a_peer_is_used_after_it_has_moved_behind_its
     ada, ben = await download_through(proxy, devices, tmp_path, at_home)
     proxy.drop_connections()
     announcer = ada.internals.engine.agent.announcer
+    monkeypatch.setattr(announcer._local_addresses, "_advertised", [at_cafe, proxy.url])
     announcer.own_addresses = [at_cafe, proxy.url]
     await announcer.flush()
     await until(lambda: not proxy.dropped, what="Ben closes the dead connections")

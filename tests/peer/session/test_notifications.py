@@ -144,7 +144,7 @@ async def test_a_new_two_way_folder_is_announced_once(
     await ben.sync.add("boats/plans", write(tmp_path / "plans", plan="plan"))
     await ana.start()
     await desktop.until_shown("boats has the folder plans.")
-    assert "".join(desktop.bodies).count("new folder") == 2
+    assert "".join(desktop.bodies).count("has the folder") == 2
 
 
 async def test_requests_are_escaped_and_a_click_opens_their_page(
