@@ -23,6 +23,7 @@ from testkit.files import random_file
 from testkit.network.ports import free_base_port, free_ports
 from testkit.processes import Process, kill_daemon
 from testkit.upgrades.releases import Installation
+from trimaran.home import DAEMON_LOG
 
 WAIT_SECONDS_MAX: Final = 120.0
 LARGE_FILE_BYTES: Final = 32 << 20  # Much more than a daemon writes unless it downloads this file.
@@ -245,6 +246,27 @@ class Team:
             lambda count: count == 3,
         )
 
+    def wait_for_mixed_swarm(self, upgraded: Member) -> None:
+        """Wait until an upgraded member has had a swarm connection to one that is not upgraded yet, if there is any.
+
+        A seeder's pieces arrive even without that connection, and a short download may end before its handshake.
+        """
+        earlier = {member.installation for member in self.members} - {upgraded.installation}
+        if not earlier:
+            return
+        minor_release = earlier.pop().version.rpartition(".")[
+            0
+        ]  # Release 1.0 does not send its whole version.
+        line = f"runs Trimaran {minor_release}"
+
+        def has_connected() -> bool:
+            if line in (upgraded.home / DAEMON_LOG).read_text():
+                return True
+            self.exchange_files()
+            return False
+
+        wait_for("a swarm connection between the releases", has_connected)
+
     def administer(self) -> None:
         """Send the trackers the requests of an admin's ordinary work."""
         ana, name = self.ana, f"note-{self._exchanges}"
@@ -327,4 +349,5 @@ def upgrade_team(team: Team, installation: Installation, *, trackers_first: bool
         team.administer()
         if isinstance(process, Member):
             assert process.written_bytes() < LARGE_FILE_BYTES, "the daemon has downloaded a file again"
+            team.wait_for_mixed_swarm(process)
     team.check_data()
