@@ -21,7 +21,7 @@ from peer.download.download import Download
 from peer.download.errors import share_label
 from peer.errors import translated_errors
 from peer.manifest import Entry, FileEntry, FolderEntry, Manifest, ManifestError
-from peer.paths import parent_of, path_in_share, temporary_name, with_ancestors
+from peer.paths import covering_path, parent_of, path_in_share, temporary_name, with_ancestors
 from peer.rpc.host import Count, Host, handles
 from peer.rpc.shares.files import announce_all_versions, check_message, get_with_consent
 from peer.rpc.shares.history import history as path_history
@@ -88,17 +88,20 @@ async def remove_paths(
         raise _no_such_path(history[-1], paths[0])
     manifest = await asyncio.to_thread(parent.edited, deletions, parent.busy)
     if keeps_parents:
-        parents = {parent_of(path) for path in paths if parent.has_path(path)} - {""}
-        emptied = {path for path in parents if not manifest.has_path(path)} - set(paths)
-        innermost = emptied.difference(with_ancestors(map(parent_of, emptied)))
-        manifest = await asyncio.to_thread(
-            manifest.edited, {path: FolderEntry(path) for path in innermost}, parent.busy
-        )
+        manifest = await asyncio.to_thread(_with_emptied_parents, parent, manifest, set(paths))
     published = await _publish_edit(
         engine, history, parent, manifest, "", is_restore=False, is_seeded_by_replica=False
     )
     await _update_send_only_folders(host, published)
     return t.Done(revision=published.version_id)
+
+
+def _with_emptied_parents(before: Manifest, after: Manifest, removed: set[str]) -> Manifest:
+    """Add to `after` the directories that have lost their last entry, unless they were removed too. Blocks."""
+    parents = {parent_of(path) for path in removed if before.has_path(path)} - {""}
+    emptied = {path for path in parents if not after.has_path(path) and not covering_path(path, removed)}
+    innermost = emptied.difference(with_ancestors(map(parent_of, emptied)))
+    return after.edited({path: FolderEntry(path) for path in innermost}, before.busy)
 
 
 @handles(Files.deleted)
