@@ -151,9 +151,8 @@ def test_the_guide(deployment: Deployment, tmp_path: Path) -> None:
     def served() -> str:
         return run(server, commands("models", "Load it")).strip()
 
-    public = Path(
-        run(server, "mktemp -d /tmp/trimaran-test-XXXXXX").strip()
-    )  # Other users cannot enter `tmp_path`.
+    # Other users cannot enter `tmp_path`.
+    public = Path(run(server, "mktemp -d /tmp/trimaran-test-XXXXXX").strip())
     public.chmod(0o755)
     try:
         train("good")

@@ -8,7 +8,7 @@ import { useQuery } from "/queries.js";
 const SWITCH_LABEL = "Allow connections from other networks";
 
 const REMEDIES = {
-  "no-mapping": "Turn on UPnP in the router's settings, or ask whoever manages it. Trimaran keeps trying.",
+  "no-mapping": "Turn on UPnP in the router's settings, or ask its administrator. Trimaran keeps trying.",
   "behind-another-nat":
     "It is behind another router, perhaps your provider's. Use a device in another network for this, such as a teammate's or a server.",
 };

@@ -52,7 +52,7 @@ class TwoAddresses:
 async def peer(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[TwoAddresses]:
     servers = [await asyncio.start_server(lambda _, writer: writer.close(), "127.0.0.1") for _ in range(2)]
     yield TwoAddresses(
-        [f"https://127.0.0.1:{each.sockets[0].getsockname()[1]}" for each in servers], monkeypatch
+        [f"https://127.0.0.1:{server.sockets[0].getsockname()[1]}" for server in servers], monkeypatch
     )
     for server in servers:
         server.close()
