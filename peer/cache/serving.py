@@ -43,9 +43,8 @@ SETTING: Final = "version-caches"
 class SavedCaches(Struct, frozen=True):
     """What the next daemon needs in order to continue."""
 
-    roots: frozenset[str] = (
-        frozenset()
-    )  # The caches that have versions of this home's cluster, or are unreadable.
+    # The caches that have versions of this home's cluster, or are unreadable.
+    roots: frozenset[str] = frozenset()
     # The group and the id of each served share. Their offers must be corrected if the files have disappeared.
     shares: frozenset[tuple[GroupKey, int]] = frozenset()
 
