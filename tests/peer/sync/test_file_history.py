@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from itertools import pairwise
 from pathlib import Path
 
@@ -17,6 +18,7 @@ from state_machine.schema.lineage import Lineage
 from testkit.files import arrives, read, write
 from testkit.peers.devices import Device, Devices, fails
 from testkit.waiting import eventually
+from trimaran import Client
 
 SHARE = "boats/work"
 
@@ -239,3 +241,29 @@ async def test_restoring_a_path_uses_its_own_history_and_keeps_newer_files(
     await ana.restore(f"{SHARE}@1/notes")
     await ana.get(SHARE, tmp_path, replace=True)
     assert read(work) == {"brief": b"agreed", "budget": b"100", "notes/old": b"old", "notes/new": b"new"}
+
+
+FIRST_COMMANDS: dict[str, Callable[[Client], object]] = {
+    "rm": lambda client: client.rm("other/work/a"),
+    "log": lambda client: client.log("other/work"),
+    "restore a version": lambda client: client.restore("other/work@1"),
+    "restore a file": lambda client: client.restore("other/work@1/a"),
+    "diff": lambda client: client.diff("other/work@1"),
+    "deleted": lambda client: client.files.deleted_from("other/work"),
+}
+
+
+@pytest.mark.parametrize("command", FIRST_COMMANDS)
+async def test_a_command_on_the_history_can_be_the_first_in_a_group(
+    devices: Devices, tmp_path: Path, command: str
+) -> None:
+    ana, ben = await devices.add("ana"), await devices.add("ben")
+    await ana.call(lambda client: client.groups.create("other"))
+    await ben.call(lambda client: client.groups.join("other"))
+    await ana.call(lambda client: client.members.accept("other", "ben"))
+    work = write(tmp_path / "work", {"a": "first", "b": "first"})
+    await ana.call(lambda client: client.share(work, "other"))
+    write(work, {"a": "second"})
+    await ana.call(lambda client: client.share(work, "other", replace=True))
+    await ana.call(lambda client: client.sync.editors("other/work", "all"))
+    assert await ben.call(FIRST_COMMANDS[command]) is not None
