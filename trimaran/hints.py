@@ -12,6 +12,9 @@ from itertools import groupby
 from typing import Final
 
 _NEEDS_NO_QUOTES: Final = re.compile(r"[\w@+:,./-][\w@%+=:,./-]*")
+# PowerShell also accepts typographic quotes. A backslash is special only before another one, or before the last quote.
+_SPECIAL_IN_DOUBLE_QUOTES: Final = re.compile(r'[$`!"\u201c-\u201e]|\\(\\|$)')
+_SINGLE_QUOTES: Final = "'\u2018\u2019\u201a\u201b"
 
 
 def command_line(command: str, /, *arguments: object, **options: object) -> str:
@@ -20,7 +23,7 @@ def command_line(command: str, /, *arguments: object, **options: object) -> str:
     `command` is fixed text, such as "member accept". Options are as in `option_words`.
 
     >>> command_line("get", "crew/my film", output="/tmp", replace=True)
-    "trimaran get 'crew/my film' --output /tmp --replace"
+    'trimaran get "crew/my film" --output /tmp --replace'
     >>> command_line("sync add", "-x", quota="1G")
     'trimaran sync add --quota 1G -- -x'
     """
@@ -46,10 +49,14 @@ def option_words(**options: object) -> list[str]:
 
 
 def shell_line(*words: object) -> str:
-    """Quote and join words for sh, bash, zsh and fish.
+    """Quote and join words, so that sh, bash, zsh, fish and PowerShell read none of them as code.
 
-    `shlex.join` is not enough: fish reads a backslash inside single quotes as an escape, and a terminal must not get
-    control characters. Those are written as `$'\\xNN'` (POSIX.1-2024, 2.2.4), which bash and zsh read.
+    The result is the same on every system, because a tracker's hints are pasted on other devices. An ordinary word gets
+    double quotes, which the Command Prompt of Windows reads too. Any other word is exact only in a Unix shell.
+
+    `shlex.join` is not enough: fish reads a backslash inside single quotes as an escape, PowerShell has no escape for
+    a single quote outside them, and a terminal must not get control characters. Those are written as `$'\\xNN'`
+    (POSIX.1-2024, 2.2.4), which bash and zsh read.
     """
     return " ".join(_quoted(str(word)) for word in words)
 
@@ -57,21 +64,28 @@ def shell_line(*words: object) -> str:
 def _quoted(word: str) -> str:
     if _NEEDS_NO_QUOTES.fullmatch(word):
         return word
+    if word.isprintable() and not _SPECIAL_IN_DOUBLE_QUOTES.search(word):
+        return f'"{word}"'
     parts = []
     for kind, chars in groupby(word, _kind_of):
         text = "".join(chars)
-        if kind == "escaped":
-            parts += [f"\\{char}" for char in text]
+        if kind == "backslash":
+            parts.append(text * 2)
+        elif kind == "double-quoted":
+            parts.append(f'"{text}"')
         elif kind == "invisible":
             parts += ["$'", *(f"\\x{byte:02x}" for byte in text.encode("utf-8", "surrogateescape")), "'"]
         else:
             parts.append(f"'{text}'")
-    return "".join(parts) or "''"
+    return "".join(parts)
 
 
 def _kind_of(char: str) -> str:
-    if char in "'\\":
-        return "escaped"
+    if char == "\\":
+        return "backslash"
+    # PowerShell may pass each quoted part as an argument, so no part with other text may start like an option.
+    if char in _SINGLE_QUOTES or char == "-":
+        return "double-quoted"
     return "plain" if char.isprintable() else "invisible"
 
 

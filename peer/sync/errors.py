@@ -6,7 +6,6 @@ The sync status shows only an error's `message`.
 from __future__ import annotations
 
 import errno
-import shlex
 from pathlib import Path
 
 from cluster.api import types as t
@@ -24,7 +23,7 @@ from trimaran.errors import (
     UnfinishedError,
 )
 from trimaran.formatting import format_count, format_names, format_user
-from trimaran.hints import command_line
+from trimaran.hints import command_line, shell_line
 from trimaran.reports import FolderOptions
 
 
@@ -39,7 +38,7 @@ def require_file_name(name: str) -> None:
 
 def unsafe_path_message(pattern: str) -> str:
     """Explain why an unsafe path was skipped, and how to accept it. `pattern` matches the path."""
-    option = shlex.join(("--allow-unsafe", pattern))
+    option = shell_line("--allow-unsafe", pattern)
     return f"it can make other programs run code. If you trust the group, repeat `sync add` with {option}"
 
 
@@ -67,10 +66,13 @@ def folder_missing(copy: WorkingCopy) -> TrimaranError:
 
 
 def not_all_written(copy: WorkingCopy, count: int) -> TrimaranError:
+    hint = "Clear these paths and download it again, or choose a folder on another disk with -o."
+    if {issue.code for issue in copy.issues.values()} == {"unstorable"}:
+        hint = "Ask an editor of the group to rename or replace them."
     return ConflictError(
         f"{format_count(count, 'path')} of {copy.label} could not be written. All others are in {copy.path}.",
         code="not-all-written",
-        hint="Clear these paths and download it again, or choose a folder on another disk with -o.",
+        hint=hint,
         details=tuple(
             f"{copy.parent / path}: {issue.message}" for path, issue in sorted(copy.issues.items())[:50]
         ),

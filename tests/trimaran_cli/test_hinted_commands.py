@@ -127,6 +127,17 @@ def test_a_shell_passes_each_word_on_unchanged(shell: str, words: list[str]) -> 
     assert os.fsdecode(done.stdout).split("\0") == ["first", *words, ""]
 
 
+# The quoted strings of PowerShell (Language Specification 3.0, 2.3.5.2), without escapes and expansions.
+POWERSHELL_STRING = re.compile(r"""'[^'\u2018-\u201b]*'|"[^"\u201c-\u201e$`]*\"""")
+
+
+@given(DANGEROUS | st.text(st.sampled_from("'\"\u2019\u201d;$\\a-")))
+def test_powershell_reads_no_word_as_code(word: str) -> None:
+    outside_strings = POWERSHELL_STRING.sub("", shell_line(word).replace("$'\\x", "'\\x"))
+    assert re.fullmatch(r"[\w@%+=:,./\\-]*", outside_strings)
+    assert not any(re.match(r".-+\w", part) for part in POWERSHELL_STRING.findall(shell_line(word))[1:])
+
+
 def test_the_menu_offers_every_core_step_as_a_valid_command() -> None:
     answers = Mock(spec=Questions)
     for question in (

@@ -75,7 +75,7 @@ export const SafeName = ({ children }) =>
 /** Wrap the commands in a message, such as "trimaran login USER", in <code> elements instead of backticks. */
 export const highlightCommands = (text) =>
   text
-    .split(/`?(trimaran(?: (?:[\p{L}\p{N}_@%+=:,/.$-]|'[^']*'|\\.)+)+)`?/u)
+    .split(/`?(trimaran(?: (?:[\p{L}\p{N}_@%+=:,/.$-]|'[^']*'|"[^"]*"|\\.)+)+)`?/u)
     .map((part, index) => (index % 2 ? html`<code>${part}</code>` : part));
 
 /**

@@ -49,6 +49,11 @@ export function formatList(names, conjunction = "and", total = names.length) {
   return all.length > 1 ? `${all.slice(0, -1).join(", ")} ${conjunction} ${all.at(-1)}` : all.join("");
 }
 
-/** Quote a command argument for a POSIX shell if necessary. */
+/**
+ * Quote a command argument if necessary, for a Unix shell and for PowerShell alike.
+ * A character that one of them would act on even inside double quotes becomes a question mark.
+ */
 export const shellQuote = (word) =>
-  /^[\p{L}\p{N}_@%+=:,/.-]+$/u.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`;
+  /^[\p{L}\p{N}_/][\p{L}\p{N}_@+=:/.-]*$/u.test(word)
+    ? word
+    : `"${word.replace(/[$`"\\!“”„\p{Cc}]/gu, "?")}"`;

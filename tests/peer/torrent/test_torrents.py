@@ -149,7 +149,7 @@ def test_without_libtorrent_the_command_says_how_to_install_it(tmp_path: Path) -
     root = Path(__file__).parents[3]
     done = Person(tmp_path / "home", variables=variables).run("get", "magnet:?xt=urn:btih:" + 40 * "0")
     assert done.returncode == 2
-    advice = f"{root}[torrent]'" if sys.version_info < (3, 14) else "with Python 3.11 to 3.13"
+    advice = f'{root}[torrent]"' if sys.version_info < (3, 14) else "with Python 3.11 to 3.13"
     assert advice in done.stderr
 
 

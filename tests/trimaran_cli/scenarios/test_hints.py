@@ -101,7 +101,7 @@ def test_hint_repeats_the_home_option(person: Callable[[str], Person], tmp_path:
     dan = person("dan")
     assert "--home" not in output_of(dan, "group", "list", exit_code=2)
     output = output_of(dan, "group", "list", "--home", str(tmp_path / "second home"), exit_code=2)
-    assert output.endswith(f"For this home, add to each command: --home '{tmp_path}/second home'\n")
+    assert output.endswith(f'For this home, add to each command: --home "{tmp_path}/second home"\n')
 
 
 @pytest.mark.slow
