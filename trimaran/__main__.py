@@ -14,6 +14,9 @@ def main() -> None:
     _prefer_installed_modules()
     # Imports create many objects and little garbage. At the default threshold, collections take a fifth of the start.
     gc.set_threshold(50_000)
+    from trimaran.system.processes import prepare_process  # noqa: PLC0415
+
+    prepare_process()
     if sys.argv[1:] == ["--on-demand-daemon"]:  # The daemon skips the CLI's imports.
         from peer.daemon.on_demand import main as run_daemon  # noqa: PLC0415
 
@@ -32,7 +35,9 @@ def _prefer_installed_modules() -> None:
     leaves.
     """
     package_root = os.path.dirname(os.path.dirname(__file__))
-    libraries = tuple(os.path.join(prefix, "lib") for prefix in (sys.prefix, sys.base_prefix))
+    libraries = tuple(
+        os.path.join(prefix, name) for prefix in (sys.prefix, sys.base_prefix) for name in ("lib", "Lib")
+    )
     python_path = os.environ.get("PYTHONPATH", "").split(os.pathsep)
     try:
         # The directories that depend on the working directory, as they appear in `sys.path`.

@@ -20,7 +20,7 @@ from typing import Any, Final, NamedTuple
 
 from peer.paths import is_internal_name
 from peer.sync.scan import watcher
-from trimaran.system import entries
+from trimaran.system.posix import entries
 
 from .loop import Process, current_process, patch
 

@@ -25,8 +25,8 @@ from peer.storage.updates.recovery import recover
 from peer.storage.updates.updater import Outcome, Updater
 from testkit.peers.manifests import Content, Shared, read_content
 from trimaran.chunks import SMALL_BYTES_MAX
-from trimaran.system import entries
 from trimaran.system.entries import Tree, remove_tree
+from trimaran.system.posix import entries
 
 CREW: Final = GroupKey("crew", 1)
 LABEL: Final = "laptop-2001-09-09"  # The label of the receiver's conflict copies.

@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from trimaran.system import durable_files
+from trimaran.system.posix import durable_files
 
 VARIABLE: Final = "SLOW_DISK_FILE"
 FROZEN: Final = math.inf

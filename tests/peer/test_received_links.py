@@ -13,7 +13,7 @@ from testkit.peers.devices import Device, Devices
 from testkit.peers.manifests import Content, read_content, write_content
 from testkit.peers.web_ui import web_ui
 from testkit.waiting import until
-from trimaran.system import entries
+from trimaran.system.posix import entries
 
 LINK = "a/b/c/d/notes"
 TARGET = "../../../../.ssh"  # This is `docs/.ssh` only while the link is four folders deep.

@@ -36,7 +36,12 @@ def test_stop_changes_nothing_while_the_daemon_runs_on_another_host(
     nested = ana.home / "clusters/other"
     nested.mkdir(parents=True)
     (nested / "config.toml").touch()
-    markers = [ana.home / KEEP_RUNNING, ana.home / RESUME, nested / KEEP_RUNNING, enable_autostart(ana.home)]
+    markers = [
+        ana.home / KEEP_RUNNING,
+        ana.home / RESUME,
+        nested / KEEP_RUNNING,
+        Path(enable_autostart(ana.home)),
+    ]
     for marker in markers:
         marker.touch()
     (ana.home / "lock").write_text(f"{unrelated_pid}\n")

@@ -27,6 +27,7 @@ from weakref import WeakKeyDictionary, WeakValueDictionary
 
 from trimaran.network.acceptor import client_network
 from trimaran.network.time_slices import SLICE_SECONDS, slice_seconds
+from trimaran.system.sockets import Selector
 
 T = TypeVar("T")
 
@@ -64,7 +65,7 @@ class FairEventLoop(asyncio.SelectorEventLoop):
     _transports: Mapping[int, asyncio.BaseTransport]  # By file descriptor. The base class maintains it.
 
     def __init__(self, clock: Callable[[], float] = time.thread_time) -> None:
-        super().__init__()
+        super().__init__(Selector())
         self._read_clock = clock
         self._backlogged = 0  # The networks that had reads postponed in this iteration.
         self._read_seconds_until_gc = GC_READ_SECONDS_MIN

@@ -3,19 +3,21 @@
 | Module | Interface |
 |---|---|
 | `entries` | Directory entries, found one name at a time and never through a link, and atomic renames. |
+| `paths` | Which names the system can store, and absolute paths. |
 | `files` | Opening files, reading and writing at an offset, and what the system knows about an open file. |
 | `file_systems` | Preallocation, copy-on-write clones, and facts about a file system. |
 | `durable_files` | Flushing to disk, and replacing a small file atomically. |
 | `locks` | Advisory locks on whole files, and lock files that name their holder. |
 | `ownership` | Whether another local user may have planted a file. |
-| `processes`, `child_processes` | Finding, stopping and replacing processes; starting them. |
-| `hook_supervisor` | The program that runs one hook. |
+| `processes`, `child_processes`, `piped_child` | Finding, stopping and replacing processes; starting them. |
+| `shell` | Wildcards and quotes in a typed path. |
+| `features` | The features that a system lacks altogether. |
 | `resource_limits` | The limits on memory and file descriptors. |
 | `sockets`, `control_socket` | TCP options; the private socket between a client and its daemon. |
 | `desktop`, `autostart` | The file manager, the browser and notifications; starting at login. |
 | `machine` | The machine's id, operating system and default gateway. |
 
-Callers ask what is possible, and never which system this is. A feature that a system lacks has a documented fallback,
+Where systems differ much, a module takes its functions from `posix/` or `windows/`. Callers ask what is possible, and never which system this is. A feature that a system lacks has a documented fallback,
 such as a result of False. Unless a docstring says otherwise, a function blocks, may run in any thread, and raises
 `OSError` with the `errno` that POSIX specifies. An `int` that stands for a file or a directory is a descriptor.
 

@@ -22,11 +22,20 @@ _SPAWN_AND_EXIT: Final = "import os, sys; os.posix_spawn(sys.argv[1], sys.argv[1
 # A shell changes these variables between two commands, and no child depends on them.
 _SHELL_VARIABLES: Final = frozenset({"_", "OLDPWD", "PWD", "SHLVL"})
 
+if sys.platform == "win32":
+    from trimaran.system.windows import child_processes as windows
+
+    # The root of the current drive would keep a removable disk busy.
+    _DIRECTORY, _LIBRARY_DIRECTORY, _CREATION_FLAGS = windows.SYSTEM_ROOT, "Lib", windows.CREATION_FLAGS
+else:
+    _DIRECTORY, _LIBRARY_DIRECTORY, _CREATION_FLAGS = "/", "lib", 0
+
 
 class ChildOptions(TypedDict):
     cwd: str
     env: dict[str, str]
     start_new_session: bool
+    creationflags: int
 
 
 def module_command(module: str, *arguments: str) -> list[str]:
@@ -50,20 +59,26 @@ def child_options(environment: Mapping[str, str] | None = None) -> ChildOptions:
         # user's script, are not passed on, and neither are relative entries of PYTHONPATH.
         package_root = str(Path(__file__).parents[2])
         libraries = (
-            *(str(Path(prefix, "lib")) for prefix in (sys.prefix, sys.base_prefix)),
+            *(str(Path(prefix, _LIBRARY_DIRECTORY)) for prefix in (sys.prefix, sys.base_prefix)),
             site.getusersitepackages(),
         )
         installed = [entry for entry in sys.path if entry == package_root or entry.startswith(libraries)]
-        absolute = [entry for entry in python_path.split(os.pathsep) if entry.startswith("/")]
+        absolute = [entry for entry in python_path.split(os.pathsep) if Path(entry).is_absolute()]
         variables["PYTHONPATH"] = os.pathsep.join(dict.fromkeys([*installed, package_root, *absolute]))
-    return ChildOptions(cwd="/", env=variables, start_new_session=True)
+    return ChildOptions(cwd=_DIRECTORY, env=variables, start_new_session=True, creationflags=_CREATION_FLAGS)
 
 
 def environment_digest() -> str:
     """Return a hash of the interpreter, groups, umask and variables that a child of this process would get."""
     variables = sorted(item for item in child_options()["env"].items() if item[0] not in _SHELL_VARIABLES)
-    inherited = (sys.executable, os.getegid(), sorted(os.getgroups()), _umask(), variables)
+    inherited = (sys.executable, _groups(), _umask(), variables)
     return hashlib.sha256(ascii(inherited).encode()).hexdigest()
+
+
+def _groups() -> list[int]:
+    if sys.platform == "win32":
+        return []
+    return [os.getegid(), *sorted(os.getgroups())]
 
 
 def _umask() -> str:
@@ -76,6 +91,8 @@ def _umask() -> str:
 
 def detaching(command: Sequence[str]) -> list[str]:
     """Return a command that starts `command` with the same standard streams, and exits at once."""
+    if sys.platform == "win32":  # No process has to be reaped.
+        return list(command)
     return [sys.executable, "-I", "-S", "-c", _SPAWN_AND_EXIT, *command]
 
 
@@ -91,6 +108,10 @@ def start_detached(
     The calling program therefore neither has to reap it, nor finds it among its children. Raises
     `subprocess.TimeoutExpired`, and the process then keeps running.
     """
+    if sys.platform == "win32":
+        return windows.start_detached(
+            command, stdin, stderr, child_options(environment)["env"], timeout_seconds
+        )
     return subprocess.run(  # noqa: S603 - the caller's own module
         detaching(command),
         input=stdin,
@@ -106,7 +127,13 @@ def start_hook(
     lock: int, mark: str, seconds_max: int, command: str, environment: Mapping[str, str]
 ) -> subprocess.Popen[bytes]:
     """Run a shell command under `hook_supervisor`, which leads a new process group, and inherits the locked file."""
-    words = [str(Path(__file__).with_name("hook_supervisor.py")), str(lock), mark, str(seconds_max), command]
+    words = [
+        str(Path(__file__).parent / "posix/hook_supervisor.py"),
+        str(lock),
+        mark,
+        str(seconds_max),
+        command,
+    ]
     return subprocess.Popen(  # noqa: S603
         [sys.executable, "-I", "-S", *words],
         stdin=subprocess.DEVNULL,

@@ -10,6 +10,9 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
+from trimaran.system.child_processes import module_command
+
+_ALWAYS_HAS_DESKTOP: Final = sys.platform in ("darwin", "win32")
 _DARWIN_OF_MACOS_26: Final = 25
 _SYSTEMCTL_SECONDS_MAX: Final = 2.0
 BUS_VARIABLE: Final = "DBUS_SESSION_BUS_ADDRESS"
@@ -40,26 +43,28 @@ def _is_user_service() -> bool:
 
 def has_screen(environment: Mapping[str, str] = os.environ) -> bool:
     """Return whether a process with this environment has a graphical display."""
-    return sys.platform == "darwin" or any(environment.get(name) for name in ("DISPLAY", "WAYLAND_DISPLAY"))
+    return _ALWAYS_HAS_DESKTOP or any(environment.get(name) for name in ("DISPLAY", "WAYLAND_DISPLAY"))
 
 
 def can_notify() -> bool:
     """Return whether there is a session that may show notifications, now or after the user's login."""
-    return sys.platform == "darwin" or bool(os.environ.get(BUS_VARIABLE)) or _is_user_service()
+    return _ALWAYS_HAS_DESKTOP or bool(os.environ.get(BUS_VARIABLE)) or _is_user_service()
 
 
 def notifications_have_markup() -> bool:
     """Return whether the body of a notification may contain markup (Desktop Notifications Specification, 4)."""
-    return sys.platform != "darwin"
+    return not _ALWAYS_HAS_DESKTOP
 
 
 def resolves_localhost_names() -> bool:
     """Return whether every browser resolves `NAME.localhost` without asking the network (RFC 6761, section 6.3)."""
-    return platform.system() != "Darwin" or int(platform.release().partition(".")[0]) >= _DARWIN_OF_MACOS_26
+    return sys.platform != "darwin" or int(platform.release().partition(".")[0]) >= _DARWIN_OF_MACOS_26
 
 
 def open_url_command(url: str) -> list[str]:
     """Return the command that opens a URL in the user's browser."""
+    if sys.platform == "win32":
+        return module_command("trimaran.system.windows.explorer", "open", url)
     return ["/usr/bin/open" if sys.platform == "darwin" else "xdg-open", url]
 
 
@@ -68,6 +73,8 @@ def reveal_commands(folder: Path, path: Path, timeout_seconds: int) -> list[list
 
     Try them in order, and only if there is a screen.
     """
+    if sys.platform == "win32":
+        return [module_command("trimaran.system.windows.explorer", "select", str(path))]
     if sys.platform == "darwin":
         return [["/usr/bin/open", "-R", str(path)]]
     service = "org.freedesktop.FileManager1"

@@ -1,62 +1,22 @@
-"""Atomic file writes and fsync helpers that survive a crash or power failure, on Linux and macOS.
+"""Atomic file writes and fsync helpers that survive a crash or power failure.
 
 All functions block.
 """
 
 from __future__ import annotations
 
-import errno
-import fcntl
 import os
 import secrets
+import sys
 from pathlib import Path
-from typing import Final
 
+from trimaran.system.entries import open_folder
 from trimaran.system.files import create_file
 
-_DROP_CACHE: Final = getattr(os, "POSIX_FADV_DONTNEED", 0)
-
-
-def sync_data(descriptor: int) -> None:
-    """Flush an open file's content and size to disk (fdatasync)."""
-    if not _full_fsync(descriptor):
-        getattr(os, "fdatasync", os.fsync)(descriptor)
-
-
-def sync_all(descriptor: int) -> None:
-    """Flush an open file or directory to disk, including its metadata (fsync)."""
-    if not _full_fsync(descriptor):
-        os.fsync(descriptor)
-
-
-def sync_to_drive(descriptor: int) -> None:
-    """Write an open file to the drive, which may keep it in a volatile cache until the next `sync_all`.
-
-    On macOS this is far cheaper than `sync_all`, so use it for each file of a batch.
-    """
-    os.fsync(descriptor)
-
-
-def _full_fsync(descriptor: int) -> bool:
-    """Sync with F_FULLFSYNC. On macOS, plain `fsync` leaves the data in the drive's volatile cache.
-
-    Return False on other systems, and on file systems without support, such as network drives.
-    """
-    if not hasattr(fcntl, "F_FULLFSYNC"):
-        return False
-    try:
-        fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
-    except OSError as error:
-        if error.errno not in (errno.EINVAL, errno.ENOTSUP, errno.ENOTTY):
-            raise
-        return False
-    return True
-
-
-def drop_cache(descriptor: int) -> None:
-    """Evict a synced file from the page cache, so that the next read hits the disk. Does nothing on macOS."""
-    if hasattr(os, "posix_fadvise"):
-        os.posix_fadvise(descriptor, 0, 0, _DROP_CACHE)
+if sys.platform == "win32":
+    from trimaran.system.windows.durable_files import *
+else:
+    from trimaran.system.posix.durable_files import *
 
 
 def write_durably(path: Path, data: bytes, *, mode: int = 0o644) -> None:
@@ -74,13 +34,13 @@ def write_durably(path: Path, data: bytes, *, mode: int = 0o644) -> None:
             file.write(data)
             file.flush()
             sync_all(file.fileno())
-        temporary.replace(path)
+        replace_file(temporary, path)
     except BaseException:
         temporary.unlink(missing_ok=True)
         raise
     # `sync_folder` ignores file systems that cannot sync a directory. For keys and settings that is an error.
     for created in (path, *new_directories):
-        folder = os.open(created.parent, os.O_RDONLY)
+        folder = open_folder(created.parent)
         try:
             sync_all(folder)
         finally:
@@ -89,17 +49,8 @@ def write_durably(path: Path, data: bytes, *, mode: int = 0o644) -> None:
 
 def sync_folder(folder: Path) -> None:
     """Flush the directory entries of `folder` to disk, if the file system supports that."""
-    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
+    descriptor = open_folder(folder)
     try:
         sync_open_folder(descriptor)
     finally:
         os.close(descriptor)
-
-
-def sync_open_folder(descriptor: int) -> None:
-    """Like `sync_folder`, for an open directory descriptor."""
-    try:
-        sync_all(descriptor)
-    except OSError as error:  # Some network file systems cannot sync a directory.
-        if error.errno not in (errno.EINVAL, errno.ENOTSUP):
-            raise

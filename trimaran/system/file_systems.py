@@ -2,95 +2,9 @@
 
 from __future__ import annotations
 
-import ctypes
-import errno
-import fcntl
-import os
 import sys
-from contextlib import suppress
-from pathlib import Path
-from typing import Final
 
-from trimaran.system._libc import UNSUPPORTED, libc, raise_errno
-
-HAS_SYNCFS: Final = hasattr(libc, "syncfs")
-_FICLONE: Final = 0x40049409  # See ioctl_ficlone(2).
-# The types of ext4, XFS, Btrfs, ZFS, F2FS, tmpfs and overlayfs; see statfs(2).
-_LOCAL_FILE_SYSTEMS: Final = (0xEF53, 0x58465342, 0x9123683E, 0x2FC12FC1, 0xF2F52010, 0x01021994, 0x794C7630)
-# The types of NFS, CIFS, SMB2, Ceph, AFS, Lustre, GPFS and BeeGFS.
-_NETWORK_FILE_SYSTEMS: Final = (
-    0x6969,
-    0xFF534D42,
-    0xFE534D42,
-    0x00C36400,
-    0x5346414F,
-    0x0BD00BD0,
-    0x47504653,
-    0x19830326,
-)
-
-
-def file_system_id(folder: Path) -> str:
-    """Return an id of the file system that contains a folder. Raises OSError."""
-    return str(os.statvfs(folder).f_fsid)
-
-
-def block_bytes(folder: Path) -> int:
-    """Return the block size of the file system that contains a folder. Raises OSError."""
-    return os.statvfs(folder).f_bsize
-
-
-def reports_all_changes(folder: Path) -> bool:
-    """Whether inotify sees every change in a folder. It misses those that other hosts make on a network disk."""
-    return _type_of(folder) in _LOCAL_FILE_SYSTEMS
-
-
-def is_on_network_file_system(folder: Path) -> bool:
-    """Return whether a folder is known to be on a file system that other hosts may use at the same time."""
-    return _type_of(folder) in _NETWORK_FILE_SYSTEMS
-
-
-def _type_of(folder: Path) -> int | None:
-    """Return the Linux type of a folder's file system, or None if it is unknown."""
-    status = (ctypes.c_ulong * 32)()  # This is larger than a `struct statfs`, whose first field is the type.
-    is_known = sys.platform == "linux" and not libc.statfs(bytes(folder), status)
-    return status[0] if is_known else None
-
-
-def reflink(source: int, target: Path) -> bool:
-    """Create the absolute path `target` as a copy-on-write clone of an open file.
-
-    Returns False if the file system cannot do that, and may then leave an empty file. Raises OSError.
-    """
-    if hasattr(libc, "fclonefileat"):  # macOS, which ignores the directory descriptor for an absolute path.
-        return not libc.fclonefileat(source, -1, bytes(target), 0)
-    with target.open("xb") as file, suppress(OSError):
-        fcntl.ioctl(file, _FICLONE, source)
-        return True
-    return False
-
-
-def sync_file_system(descriptor: int) -> bool:
-    """Flush the file system of an open file with syncfs(2). Return False if unsupported. Raises OSError."""
-    if not HAS_SYNCFS:
-        return False
-    if libc.syncfs(descriptor):
-        raise_errno()
-    return True
-
-
-def reserve(descriptor: int, start: int, end: int) -> None:
-    """Preallocate the byte range [start, end) if the file system supports fallocate(2). Raises OSError.
-
-    `os.posix_fallocate` is avoided because its fallback writes to every block.
-    """
-    if not hasattr(libc, "fallocate"):
-        return
-    if libc.fallocate(descriptor, 0, ctypes.c_longlong(start), ctypes.c_longlong(end - start)):
-        raise_errno((*UNSUPPORTED, errno.ENODEV))
-
-
-def sync_at_least(descriptor: int) -> None:
-    """Flush the file system of an open file or, if it cannot be flushed alone, all of them. Raises OSError."""
-    if not sync_file_system(descriptor):
-        os.sync()
+if sys.platform == "win32":
+    from trimaran.system.windows.file_systems import *
+else:
+    from trimaran.system.posix.file_systems import *

@@ -1,4 +1,4 @@
-"""Advisory locks on whole files (flock(2)), which the system releases when their holder dies.
+"""Advisory locks on whole files, which the system releases when their holder dies.
 
 A lock belongs to an open file, so two descriptors in one process conflict too. A *pid file* is a locked file that
 contains the process id of its holder.
@@ -6,12 +6,17 @@ contains the process id of its holder.
 
 from __future__ import annotations
 
-import fcntl
 import os
+import sys
 from pathlib import Path
 from typing import NamedTuple
 
-from trimaran.system.files import open_for_update, read_at, write_all
+from trimaran.system.files import open_for_reading, open_for_update, read_at, write_all
+
+if sys.platform == "win32":
+    from trimaran.system.windows.locks import *
+else:
+    from trimaran.system.posix.locks import *
 
 _PID_BYTES_MAX = 32
 
@@ -27,11 +32,6 @@ class LockedError(BlockingIOError):
     holder = ""
 
 
-def lock(descriptor: int, *, is_shared: bool = False, waits: bool = True) -> None:
-    """Lock a file. Without `waits`, raise `BlockingIOError` if another lock conflicts."""
-    fcntl.flock(descriptor, (fcntl.LOCK_SH if is_shared else fcntl.LOCK_EX) | (0 if waits else fcntl.LOCK_NB))
-
-
 def try_lock(descriptor: int, *, is_shared: bool = False) -> bool:
     """Lock a file without waiting, and return whether no other lock was in the way."""
     try:
@@ -39,11 +39,6 @@ def try_lock(descriptor: int, *, is_shared: bool = False) -> bool:
     except BlockingIOError:
         return False
     return True
-
-
-def unlock(descriptor: int) -> None:
-    """Release a lock. Closing the file is not enough if a child process has inherited it."""
-    fcntl.flock(descriptor, fcntl.LOCK_UN)
 
 
 def lock_pid_file(path: Path, *, follows_links: bool = True) -> int:
@@ -71,7 +66,7 @@ def pid_file_holder(path: Path) -> LockHolder | None:
     its pid into it. Between those two steps, the result is None or has the pid of the previous holder.
     """
     try:
-        descriptor = os.open(path, os.O_RDONLY)
+        descriptor = open_for_reading(path)
     except OSError:
         return None
     try:

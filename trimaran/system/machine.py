@@ -13,6 +13,9 @@ from functools import cache
 from pathlib import Path
 from typing import Final
 
+if sys.platform == "win32":
+    from trimaran.system.windows import machine as windows
+
 _ID_FILES: Final = (Path("/etc/machine-id"), Path("/var/lib/dbus/machine-id"))
 
 
@@ -24,6 +27,8 @@ def describe_system() -> str:
 @cache
 def system_id() -> str:
     """Return a text that identifies this installation, or else the host name. It is confidential; see machine-id(5)."""
+    if sys.platform == "win32":
+        return windows.machine_guid() or socket.gethostname()
     for path in _ID_FILES:
         with suppress(OSError):
             if text := path.read_text(errors="replace").strip():
@@ -39,6 +44,8 @@ def system_id() -> str:
 
 def default_gateway() -> str:
     """Return the IPv4 address of the default route's router."""
+    if sys.platform == "win32":
+        return windows.default_gateway()
     if sys.platform == "darwin":
         route = subprocess.run(
             ["/sbin/route", "-n", "get", "default"], capture_output=True, text=True, check=False

@@ -11,11 +11,19 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+# The selector of an event loop, which accepts any number of sockets.
+if sys.platform == "win32":
+    from trimaran.system.windows.selector import Selector as Selector
+else:
+    import selectors
+
+    Selector = selectors.DefaultSelector
+
 # Linux's socket tables, each with the prefix that it puts before an IPv4 address (RFC 4291, 2.5.5.2).
 _SOCKET_TABLES: Final = (("/proc/net/tcp", b""), ("/proc/net/tcp6", bytes(10) + b"\xff\xff"))
 _TABLE_READS_MAX: Final = 3  # A read can miss a socket while other sockets are being closed.
 # SO_LINGER with a zero timeout makes `close` send a TCP reset.
-_LINGER_RESET: Final = struct.pack("ii", 1, 0)
+_LINGER_RESET: Final = struct.pack("HH" if sys.platform == "win32" else "ii", 1, 0)
 
 
 def limit_unsent_bytes(opened: socket.socket, size_bytes: int) -> None:
@@ -49,20 +57,23 @@ def reset_on_close(opened: socket.socket) -> None:
 
 def allow_rebinding(opened: socket.socket) -> None:
     """Let a socket bind to a port on which closed connections still linger, but on which nobody listens."""
-    opened.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    # Windows allows that anyway, and its option would take a port that is in use.
+    if sys.platform != "win32":
+        opened.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
 
 
 def share_port(opened: socket.socket) -> tuple[str, int]:
     """Let other sockets of this user bind to a socket's local address, and return that address."""
-    allow_rebinding(opened)
-    opened.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+    opened.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    if sys.platform != "win32":
+        opened.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
     host, port, *_ = opened.getsockname()
     return host, port
 
 
 def is_closed_by_remote(opened: socket.socket) -> bool:
     """Return whether the remote side has closed the socket, even if unread data remains. Only Linux can tell."""
-    if not hasattr(select, "POLLRDHUP"):
+    if sys.platform != "linux":
         return False
     poll = select.poll()
     poll.register(opened, select.POLLRDHUP)

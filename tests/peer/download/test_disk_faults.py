@@ -197,7 +197,7 @@ def test_downloads_work_without_hard_links(
     def no_link(*_: object, **__: object) -> None:
         raise PermissionError(errno.EPERM, os.strerror(errno.EPERM))
 
-    monkeypatch.setattr("trimaran.system.entries._rename", lambda *_: False)
+    monkeypatch.setattr("trimaran.system.posix.entries._rename", lambda *_: False)
     monkeypatch.setattr(os, "link", no_link)
     source = tmp_path / "source"
     if kind == "file":

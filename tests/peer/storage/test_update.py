@@ -21,8 +21,8 @@ from peer.storage.trash import TRASH, location
 from peer.storage.updates.recovery import recover
 from testkit.peers.manifests import Content, Shared, read_content, write_content
 from testkit.peers.receiver import CREW, LABEL, Killed, Receiver, before_each_call, kill_at
-from trimaran.system import entries
 from trimaran.system.entries import DirEntryRef, Tree, rename_new
+from trimaran.system.posix import entries
 
 OLD: Content = {
     "same": b"same", "changed": b"old", "edited": b"old edited", "dropped": b"dropped", "link": "same",

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import errno
 import socket
+from types import SimpleNamespace
 from urllib.parse import urlsplit
 
 import aiohttp
@@ -115,7 +116,7 @@ async def test_a_port_that_is_taken_only_on_ipv6_is_skipped(devices: Devices) ->
 async def test_macos_gets_a_host_name_that_safari_resolves(
     monkeypatch: pytest.MonkeyPatch, darwin_release: str, suffix: str
 ) -> None:
-    monkeypatch.setattr("platform.system", lambda: "Darwin")
+    monkeypatch.setattr("trimaran.system.desktop.sys", SimpleNamespace(platform="darwin"))
     monkeypatch.setattr("platform.release", lambda: darwin_release)
     task, address = await welcome_address()
     task.cancel()

@@ -22,7 +22,7 @@ def user(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="systemd is not installed")
 def test_systemd_accepts_the_unit(tmp_path: Path) -> None:
     home = tmp_path / 'a "home" with 100%'
-    unit = enable_autostart(home)
+    unit = Path(enable_autostart(home))
     assert (unit.parent / "default.target.wants" / unit.name).resolve() == unit
     checked = subprocess.run(
         ["systemd-analyze", "verify", "--name", "--man=no", str(unit)],
@@ -37,7 +37,7 @@ def test_systemd_accepts_the_unit(tmp_path: Path) -> None:
 
 def test_launchd_gets_a_plist(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys, "platform", "darwin")
-    agent = plistlib.loads(enable_autostart(tmp_path / "home").read_bytes())
+    agent = plistlib.loads(Path(enable_autostart(tmp_path / "home")).read_bytes())
     assert agent["EnvironmentVariables"] == {"TRIMARAN_HOME": str(tmp_path / "home")}
     assert agent["RunAtLoad"]
 

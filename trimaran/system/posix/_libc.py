@@ -5,8 +5,11 @@ from __future__ import annotations
 import ctypes
 import errno
 import os
+import sys
 from collections.abc import Container
 from typing import Final
+
+assert sys.platform != "win32"
 
 # On macOS, the last two are different errors.
 UNSUPPORTED: Final = (errno.EINVAL, errno.ENOSYS, errno.ENOTSUP, errno.EOPNOTSUPP)

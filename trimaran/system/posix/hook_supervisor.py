@@ -17,6 +17,8 @@ import subprocess
 import sys
 import time
 
+assert sys.platform != "win32"
+
 TAIL_BYTES = 4096
 GRACE_SECONDS = 5.0  # The time between SIGTERM and SIGKILL.
 _LOOK_SECONDS = 0.02  # The interval at which the command is polled.

@@ -1,0 +1,32 @@
+"""The features that not every system has."""
+
+from __future__ import annotations
+
+import sys
+from typing import Final, Literal, TypeAlias
+
+from trimaran.errors import usage_error
+
+Feature: TypeAlias = Literal["demo", "hooks", "replicas", "servers", "torrents"]
+
+_ALTERNATIVES: Final[dict[Feature, tuple[str, str]]] = {
+    "demo": ("The demo", "Run it on Linux."),
+    "hooks": ("A folder with a command or a check", "Sync the folder without one, or use a Linux device."),
+    "replicas": ("A replica", "Sync the group's folders here instead, or add a replica on a Linux device."),
+    "servers": (
+        "A standalone tracker",
+        "Use a Linux server, or the tracker that the command `start` runs.",
+    ),
+    "torrents": ("A BitTorrent download", "Use another BitTorrent client, and then share the result."),
+}
+
+
+def require_feature(feature: Feature) -> None:
+    """Raise `UsageError` if this system lacks a feature."""
+    if sys.platform == "win32":
+        subject, alternative = _ALTERNATIVES[feature]
+        raise usage_error(
+            f"{subject} is not available on Windows. Nothing was changed.",
+            alternative,
+            code="not-on-this-system",
+        )

@@ -1,0 +1,75 @@
+"""The stream socket between a client and its daemon, which no other user can use. It has a path in the home."""
+
+from __future__ import annotations
+
+import os
+import socket
+import sys
+import tempfile
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Final, NamedTuple
+
+assert sys.platform != "win32"
+
+from trimaran.system.posix.ownership import is_trusted
+
+_PATH_BYTES_MAX: Final = 100  # Linux limits a socket's path to 107 bytes, and macOS to 103.
+
+
+class Listener(NamedTuple):
+    socket: socket.socket
+
+    async def authenticate(
+        self, read: Callable[[int], Awaitable[bytes]], write: Callable[[bytes], None]
+    ) -> bool:
+        """Return whether a new connection is this user's. `read` reads exactly a number of bytes, or raises."""
+        return True  # No other user can open the socket.
+
+
+def bind(path: Path) -> Listener:
+    """Create the socket at a path that only this process may use, and return it before it listens."""
+    path.unlink(missing_ok=True)  # An existing socket was left by a killed process.
+    listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+    try:
+        with _short_path(path) as short:
+            listener.bind(short)
+        # The mode is set before the socket listens, so that no other user can ever connect. A umask is not an
+        # option, because it would affect all threads.
+        path.chmod(0o600)
+    except BaseException:
+        listener.close()
+        raise
+    return Listener(listener)
+
+
+def connect(path: Path) -> socket.socket | None:
+    """Return a blocking connection, or None if nothing listens there, or if another user owns the socket."""
+    connection = socket.socket(socket.AF_UNIX)
+    connection.settimeout(None)  # The calling program may have set a default timeout.
+    with suppress(OSError):
+        if is_trusted(path.lstat(), path.parent):
+            with _short_path(path) as short:
+                connection.connect(short)
+            return connection
+    connection.close()
+    return None
+
+
+def receive(connection: socket.socket, size_bytes: int) -> bytes:
+    """Read at most `size_bytes`, and usually all of them. The result is empty once the other side has closed."""
+    return connection.recv(size_bytes, socket.MSG_WAITALL)
+
+
+@contextmanager
+def _short_path(path: Path) -> Iterator[str]:
+    """Yield a path to the socket that fits the kernel's length limit, through a temporary symbolic link if necessary."""
+    if len(os.fsencode(path)) <= _PATH_BYTES_MAX:
+        yield str(path)
+        return
+    # $TMPDIR is avoided, because its path may be too long as well.
+    with tempfile.TemporaryDirectory(prefix="trimaran-", dir="/tmp") as folder:
+        link = Path(folder, "home")
+        link.symlink_to(path.parent.absolute())
+        yield str(link / path.name)

@@ -1,0 +1,165 @@
+"""Finds, stops and replaces processes. A `pid` always refers to this machine and this container."""
+
+from __future__ import annotations
+
+import os
+import signal
+import subprocess
+import sys
+import threading
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Final, NoReturn, Protocol
+
+assert sys.platform != "win32"
+
+# The signals that a process gets when its terminal is closed.
+HANGUP_SIGNALS: Final = (signal.SIGHUP,)
+_STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
+
+
+class _EventLoop(Protocol):
+    def add_signal_handler(self, number: int, callback: Callable[[], object], /) -> None: ...
+    def remove_signal_handler(self, number: int, /) -> bool: ...
+    def add_reader(self, descriptor: int, callback: Callable[[], object], /) -> None: ...
+    def remove_reader(self, descriptor: int, /) -> bool: ...
+
+
+# --- Other processes ---
+
+
+def is_running(pid: int) -> bool:
+    """Return whether a process is alive. A zombie, which has exited but has not been reaped, counts as dead."""
+    with suppress(OSError):
+        return Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2][0] != "Z"
+    if sys.platform == "darwin":
+        state = subprocess.run(["/bin/ps", "-o", "stat=", "-p", str(pid)], capture_output=True, check=False)  # noqa: S603
+        return state.stdout.strip()[:1] not in (b"", b"Z")
+    return False
+
+
+def request_stop(pid: int) -> None:
+    """Ask a process to shut down; see `call_on_stop_request`. Does nothing if the process has ended."""
+    with suppress(ProcessLookupError):
+        os.kill(pid, signal.SIGTERM)
+
+
+def kill(pid: int) -> None:
+    """End a process at once, without any cleanup. Does nothing if the process has ended."""
+    with suppress(ProcessLookupError):
+        os.kill(pid, signal.SIGKILL)
+
+
+def stop_group(leader_pid: int, *, kills: bool) -> None:
+    """Ask all processes of a group to shut down, or kill them."""
+    os.killpg(leader_pid, signal.SIGKILL if kills else signal.SIGTERM)
+
+
+def has_outlived_leader(leader_pid: int) -> bool:
+    """Return whether a process group exists without its leader. If a leader exists, the id may have been reused."""
+    return _can_signal(-leader_pid) and not _can_signal(leader_pid)
+
+
+def _can_signal(pid: int) -> bool:
+    """Return whether a process exists and can be signalled. A negative `pid` names a process group."""
+    try:
+        os.kill(pid, 0)
+    except OSError:
+        return False
+    return True
+
+
+def has_open_file(pid: int, file: Path) -> bool:
+    """Return whether a local process has `file` open. Return False if this user may not inspect the process.
+
+    This verifies a pid that was read from a locked file. If another host or container holds the lock, the same
+    number may belong to an unrelated process here.
+    """
+    if sys.platform == "darwin":
+        command = ["/usr/sbin/lsof", "-t", "-a", "-p", str(pid), "--", str(file)]
+        return bool(subprocess.run(command, capture_output=True, check=False).stdout)  # noqa: S603
+    with suppress(OSError):
+        for descriptor in Path(f"/proc/{pid}/fd").iterdir():
+            with suppress(OSError):  # The descriptor may have been closed meanwhile.
+                if descriptor.samefile(file):
+                    return True
+    return False
+
+
+def is_open_for_writing(path: str) -> bool:
+    """Return whether a process that this user may inspect has a file open for writing. Only Linux can tell."""
+    for process in Path("/proc").glob("[0-9]*"):
+        with suppress(OSError):  # The process has ended, or belongs to another user.
+            for descriptor in (process / "fd").iterdir():
+                with suppress(OSError):
+                    # The mode of the link is the access mode of the descriptor.
+                    if str(descriptor.readlink()) == path and descriptor.lstat().st_mode & 0o200:
+                        return True
+    return False
+
+
+# --- This process ---
+
+
+@contextmanager
+def call_on_stop_request(loop: _EventLoop, stop: Callable[[], object]) -> Iterator[None]:
+    """Call `stop` on the event loop after each `request_stop` or Ctrl-C, while the block runs."""
+    for number in _STOP_SIGNALS:
+        loop.add_signal_handler(number, stop)
+    try:
+        yield
+    finally:
+        for number in _STOP_SIGNALS:
+            loop.remove_signal_handler(number)
+
+
+@contextmanager
+def call_at_end_of_stdin(loop: _EventLoop, stop: Callable[[], object]) -> Iterator[None]:
+    """Call `stop` on the event loop when standard input closes, which happens when the parent process exits."""
+    descriptor = sys.stdin.fileno()
+
+    def read() -> None:
+        if not os.read(descriptor, 4096):
+            loop.remove_reader(descriptor)
+            stop()
+
+    loop.add_reader(descriptor, read)
+    try:
+        yield
+    finally:
+        loop.remove_reader(descriptor)
+
+
+def is_typed_at_terminal() -> bool:
+    """Return whether this process leads the foreground job of its terminal.
+
+    An interactive shell makes each command line a job. The commands of a script belong to the script's job.
+    """
+    try:
+        return os.tcgetpgrp(2) == os.getpid()
+    except OSError:  # Standard error is not the controlling terminal.
+        return False
+
+
+def replace_process(arguments: Sequence[str], environment: Mapping[str, str]) -> NoReturn:
+    """Run this Python interpreter again, instead of the current program. Only the standard streams stay open."""
+    os.execve(sys.executable, list(arguments), environment)  # noqa: S606 - this process's own interpreter
+
+
+def discard_output(descriptor: int) -> None:
+    """Redirect a descriptor to the null device, which also closes the pipe or file that it referred to."""
+    os.dup2(os.open(os.devnull, os.O_WRONLY), descriptor)
+
+
+def hold_during_forks(lock: threading.Lock) -> None:
+    """Make each fork of the calling program wait for a lock, so that no child inherits it while it is held."""
+    os.register_at_fork(before=lock.acquire, after_in_parent=lock.release, after_in_child=lock.release)
+
+
+def prepare_process() -> None:
+    """Adapt a new command or daemon to the system, before it does anything else."""
+
+
+def report_failure() -> None:
+    """Show the error output of a failed command if it has no terminal, and the system has no log for it."""

@@ -1,0 +1,33 @@
+"""Facts about this machine."""
+
+from __future__ import annotations
+
+import socket
+import sys
+from contextlib import suppress
+
+assert sys.platform == "win32"
+
+import winreg
+from ctypes.wintypes import DWORD, LPVOID
+
+from trimaran.system.windows import native
+
+
+def machine_guid() -> str:
+    """Return the id that Windows has generated during its installation, or ""."""
+    with (
+        suppress(OSError),
+        winreg.OpenKey(winreg.HKEY_LOCAL_MACHINE, r"SOFTWARE\Microsoft\Cryptography") as key,
+    ):
+        return str(winreg.QueryValueEx(key, "MachineGuid")[0])
+    return ""
+
+
+def default_gateway() -> str:
+    best_route = native.declare("iphlpapi", "GetBestRoute", DWORD, DWORD, DWORD, LPVOID)
+    route = (DWORD * 14)()  # MIB_IPFORWARDROW, whose fourth field is the next hop.
+    elsewhere = int.from_bytes(socket.inet_aton("192.0.2.1"), "little")  # No local network has this address.
+    if best_route(elsewhere, 0, route) or not route[3]:
+        raise OSError("this device has no default gateway")
+    return socket.inet_ntoa(route[3].to_bytes(4, "little"))
