@@ -72,7 +72,7 @@ def find_or_fetch(
         reason = _NO_LOGIN
     else:
         try:
-            files = Path(caller.connect()._fetch(group, name, number, on_progress, str(root), patterns))
+            files = Path(caller.connect()._fetch(group, name, number, on_progress, root.as_posix(), patterns))
         except TrimaranError as error:
             if not has_login:
                 error.message = (
@@ -149,7 +149,7 @@ def _serve_in_background(caller: Caller, home: Path, group: str, version_directo
         try:
             cache = caller.connect_in_background()
             keep_daemon_for_cache(home)
-            cache._serve(group, str(version_directory.parents[1]))
+            cache._serve(group, version_directory.parents[1].as_posix())
         except (TrimaranError, OSError) as error:
             # The program has its files, so only a mistake in the settings is worth a word.
             if isinstance(error, TrimaranError) and error.code == "cannot-listen":

@@ -47,7 +47,7 @@ class Setting(NamedTuple):
 
 def absolute_path(text: str) -> str:
     """Return the absolute path with `~` expanded. An empty string stays empty."""
-    return text and str(expand_path(text))
+    return text and expand_path(text).as_posix()
 
 
 SETTINGS: Final = {
@@ -186,7 +186,7 @@ class HomeOptions:
                 overrides[key] = ConfigEntry(
                     key, absolute_path(text) if key in PATH_KEYS else text, "environment"
                 )
-        options = replace(self, home=str(home), config=config, overrides=overrides)
+        options = replace(self, home=home.as_posix(), config=config, overrides=overrides)
         options = options.with_flags(trackers=self.trackers, ca=absolute_path(self.ca))
         for entry in options.overrides.values():
             entry.parse()  # This raises for an invalid value.
@@ -197,7 +197,7 @@ class HomeOptions:
 
 def load_home_options(home: Path) -> HomeOptions:
     """Return the options that a home's own `config.toml` gives."""
-    return HomeOptions(home=str(home)).reloaded()
+    return HomeOptions(home=home.as_posix()).reloaded()
 
 
 def uses_cluster_of_home(options: HomeOptions) -> bool:
@@ -286,7 +286,7 @@ def _read_file(path: Path, home: Path) -> dict[str, ConfigEntry]:
             )
         text = as_text(value)
         if key in PATH_KEYS and text:
-            text = str(path.parent / Path(text).expanduser())
+            text = (path.parent / Path(text).expanduser()).as_posix()
         entries[key] = ConfigEntry(key, text, "file")
     return entries
 

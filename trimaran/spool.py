@@ -18,7 +18,7 @@ from trimaran.errors import NoSpaceError, TrimaranError, usage_error
 from trimaran.reports import OnProgress, Progress, State
 from trimaran.system import locks
 from trimaran.system.durable_files import sync_all, sync_folder
-from trimaran.system.files import create_file
+from trimaran.system.files import create_file, open_regular_file
 
 BLOCK_BYTES: Final = 1 << 20
 INPUT_DISCARDED: Final = "Nothing of the input is kept or shared."
@@ -133,6 +133,6 @@ def spool_write_error(error: OSError, folder: Path) -> TrimaranError:
 def _delete_abandoned(folder: Path) -> None:
     for path in folder.glob(".*.spool"):
         if _NAME.fullmatch(path.name) and path.is_file():
-            with suppress(OSError), path.open("rb") as file:
-                locks.lock(file.fileno(), is_shared=True, waits=False)
+            with suppress(OSError), open_regular_file(str(path)) as file:
+                locks.lock(file, is_shared=True, waits=False)
                 path.unlink()

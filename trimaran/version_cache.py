@@ -40,6 +40,7 @@ from trimaran.errors import ConflictError, DeniedError
 from trimaran.reports import CachedVersion
 from trimaran.system import locks
 from trimaran.system.durable_files import write_durably
+from trimaran.system.entries import link_status, scan_folder
 from trimaran.system.files import create_file, open_for_update
 from trimaran.system.ownership import is_owned_by_user, is_trusted, reject_planted_path
 
@@ -117,7 +118,7 @@ class StoredVersion(NamedTuple):
             group=self.record.group,
             name=self.record.name,
             version=self.record.version,
-            path=str(self.directory / FILES),
+            path=(self.directory / FILES).as_posix(),
             size_bytes=self.record.size_bytes,
             used_at=f"{datetime.fromtimestamp(self.used_at, UTC):%Y-%m-%dT%H:%M:%SZ}",
             is_partial=bool(self.record.selections),
@@ -128,10 +129,10 @@ class StoredVersion(NamedTuple):
 
         A file is hashed only if its time has changed, which copying the cache into an image may do too.
         """
-        intact, root = [], str(self.directory / FILES)
+        intact, root = [], (self.directory / FILES).as_posix()
         for file in self.record.files():
             with suppress(FileNotFoundError, NotADirectoryError):
-                status = os.lstat(f"{root}/{file.path}")
+                status = link_status(f"{root}/{file.path}")
                 if status.st_size != file.size_bytes or not stat.S_ISREG(status.st_mode):
                     continue
                 if status.st_mtime_ns == file.mtime_ns:
@@ -244,7 +245,7 @@ class VersionCache:
         reject_planted_path(self.root)
         for entry in (self.root / CACHE_MARKER, *([share] if share else self.root.glob(_ANY_SHARE))):
             try:
-                status = entry.lstat()
+                status = link_status(entry)
             except (FileNotFoundError, NotADirectoryError):
                 continue
             if status.st_uid != root_status.st_uid and not is_trusted(status, self.root):
@@ -257,7 +258,7 @@ class VersionCache:
                 )
             if stat.S_ISDIR(status.st_mode):
                 names = []
-                with suppress(FileNotFoundError if share else OSError), os.scandir(entry) as found:
+                with suppress(FileNotFoundError if share else OSError), scan_folder(entry) as found:
                     names = [child.name for child in found if child.is_dir(follow_symlinks=False)]
                 yield from (entry / name for name in fnmatch.filter(names, pattern))
 
