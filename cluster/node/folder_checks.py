@@ -6,7 +6,6 @@ The checks are read-only, except for a temporary file that is used to measure fs
 from __future__ import annotations
 
 import shutil
-import stat
 import threading
 import time
 from collections.abc import Iterator
@@ -26,6 +25,7 @@ from cluster.node.data_folder import DataFolder
 from trimaran.formatting import format_count, format_size, format_time
 from trimaran.hints import command_line, shell_line
 from trimaran.system.durable_files import sync_data
+from trimaran.system.files import is_readable_by_others
 
 _LOG_BYTES: Final = 64 << 20  # The least space that is assumed for the Raft log.
 _SYNCS: Final = 5  # The number of fsync samples.
@@ -125,7 +125,7 @@ def _check_keys(folder: DataFolder) -> Finding:
                 f"{key} is not the key of {certificate}",
                 "Restore the matching file.",
             )
-        if stat.S_IMODE(key.stat().st_mode) & 0o077:
+        if is_readable_by_others(key):
             return Finding(
                 "keys", Severity.BROKEN, f"other users can read {key}", shell_line("chmod", "600", key)
             )

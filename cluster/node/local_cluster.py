@@ -15,7 +15,6 @@ import os
 import shutil
 import socket
 from collections.abc import Callable, Mapping
-from contextlib import suppress
 from pathlib import Path
 
 import orjson
@@ -29,6 +28,7 @@ from cluster.node.process import EXIT_CONFLICT, RunningNode
 from trimaran.key_directories import make_key_directory
 from trimaran.system.child_processes import child_options, module_command
 from trimaran.system.durable_files import write_durably
+from trimaran.system.piped_child import PipedChild
 from trimaran.tasks import cancel_and_wait
 
 HOST = "127.0.0.1"
@@ -169,7 +169,7 @@ class LocalCluster:
     ) -> None:
         self._configs = configs
         self._on_death = on_death
-        self._processes: dict[str, asyncio.subprocess.Process] = {}
+        self._processes: dict[str, PipedChild] = {}
         self._watchers: list[asyncio.Task[None]] = []
         self._is_stopping = False
         self.nodes: list[RunningNode] = []
@@ -198,22 +198,19 @@ class LocalCluster:
 
     async def _start(self, config: NodeConfig) -> RunningNode:
         with log_file(config).open("ab") as log:
-            process = await asyncio.create_subprocess_exec(
-                *module_command("cluster.node.node", str(config.data_dir)),
-                stdin=asyncio.subprocess.PIPE,
-                stdout=asyncio.subprocess.PIPE,
-                stderr=log,
-                **child_options({**_common_settings(os.environ), "PYTHONUNBUFFERED": "1"}),
+            process = PipedChild.start(
+                module_command("cluster.node.node", str(config.data_dir)),
+                log,
+                child_options({**_common_settings(os.environ), "PYTHONUNBUFFERED": "1"}),
             )
         self._processes[config.node_id] = process
-        assert process.stdout is not None
-        line = await process.stdout.readline()
+        line = await process.first_line()
         if not line:
             raise _startup_failure(config, await process.wait())
         self._watchers.append(asyncio.create_task(self._watch(config.node_id, process)))
         return RunningNode(**orjson.loads(line))
 
-    async def _watch(self, node_id: str, process: asyncio.subprocess.Process) -> None:
+    async def _watch(self, node_id: str, process: PipedChild) -> None:
         code = await process.wait()
         if not self._is_stopping:
             self._on_death(node_id, code)
@@ -230,9 +227,9 @@ class LocalCluster:
                 if status and status.ready:
                     return
                 process = self._processes[node.id]
-                if process.returncode is not None:
+                if process.exit_code is not None:
                     raise NodeError(
-                        f"tracker {node.id} exited with code {process.returncode} before it was ready"
+                        f"tracker {node.id} exited with code {process.exit_code} before it was ready"
                     )
                 await asyncio.sleep(POLL_SECONDS)
 
@@ -240,17 +237,15 @@ class LocalCluster:
         await asyncio.gather(*self._watchers)
 
     async def stop(self) -> None:
-        """Stop the nodes one at a time in reverse order: SIGTERM first, then SIGKILL after `STOP_SECONDS`."""
+        """Stop the nodes one at a time in reverse order: ask each first, and kill it after `STOP_SECONDS`."""
         self._is_stopping = True
         for process in reversed(list(self._processes.values())):
-            if process.returncode is None:
-                with suppress(ProcessLookupError):
-                    process.terminate()
+            if process.exit_code is None:
+                process.request_stop()
                 try:
                     async with asyncio.timeout(STOP_SECONDS):
                         await process.wait()
                 except TimeoutError:
-                    with suppress(ProcessLookupError):
-                        process.kill()
+                    process.kill()
                     await process.wait()
         await cancel_and_wait(*self._watchers)

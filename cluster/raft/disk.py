@@ -23,7 +23,8 @@ from cluster.consensus import ConsensusStartError
 from trimaran.system import locks
 from trimaran.system.durable_files import drop_cache, sync_all, sync_data
 from trimaran.system.entries import DirEntryRef, list_folder, open_folder, rename_over
-from trimaran.system.files import open_for_reading, open_for_update, read_at
+from trimaran.system.files import file_status, open_for_reading, open_for_update, read_at
+from trimaran.system.ownership import make_private_folder
 
 
 class DiskFullError(OSError):
@@ -89,7 +90,7 @@ class FolderFile:
     def __init__(self, name: str, descriptor: int) -> None:
         self._name = name
         self._descriptor = descriptor
-        self._size = os.fstat(descriptor).st_size
+        self._size = file_status(descriptor).st_size
 
     def append(self, data: bytes | bytearray) -> None:
         rest = memoryview(data)
@@ -139,7 +140,7 @@ class FolderDisk:
         self.folder = folder
         self._descriptors = ExitStack()
         try:
-            folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+            make_private_folder(folder, parents=True)
             self._folder_descriptor = open_folder(folder)
         except OSError as error:
             raise ConsensusStartError(

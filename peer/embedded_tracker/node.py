@@ -47,7 +47,7 @@ from trimaran.network.own_addresses import LOOPBACK, local_ip_addresses
 from trimaran.network.ports import free_port
 from trimaran.settings import HomeOptions
 from trimaran.system.durable_files import write_durably
-from trimaran.system.ownership import reject_foreign_owner
+from trimaran.system.ownership import make_private_folder, reject_foreign_owner
 from trimaran.tasks import cancel_and_wait
 
 FIRST_PORT = 7000
@@ -67,7 +67,7 @@ class NodeAddress(NamedTuple):
 def record_data_folder(home: Path, data_dir: Path) -> None:
     """Record a node's data folder in the home as the default for operator commands. Write errors are ignored."""
     with suppress(OSError):
-        home.mkdir(mode=0o700, parents=True, exist_ok=True)
+        make_private_folder(home, parents=True)
         (home / FOLDER_NOTE).write_text(f"{data_dir.absolute()}\n", encoding="utf-8")
 
 
@@ -146,7 +146,7 @@ def _new_node(options: HomeOptions, node_id: str, hosts: list[str], address: Nod
     """
     port = choose_port(options, address.port)
     url = address.external_url or f"https://{hosts[0] if hosts else LOOPBACK}:{port}"
-    options.home_folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    make_private_folder(options.home_folder, parents=True)
     flags = {
         "node_id": node_id,
         "http": url,

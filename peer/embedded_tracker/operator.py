@@ -54,7 +54,7 @@ async def home_operator(options: HomeOptions) -> AsyncIterator[TrackerClient]:
     config = load_config(require_operator(home))
     node, url = config.folder, tracker_loopback_url(config) if has_tracker(home) else config.http
     # A home that belongs to another cluster keeps its CA, so that it cannot act on this one by mistake.
-    options = replace(options, trackers=url, ca=str(options.ca_file or node.ca))
+    options = replace(options, trackers=url, ca=(options.ca_file or node.ca).as_posix())
     with translated_errors():
         if not node.operator.exists():
             await issue_operator_certificate(options, node.path, signed_in_user(home) or config.node_id, None)

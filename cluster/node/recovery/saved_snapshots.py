@@ -21,6 +21,7 @@ from cluster.node.recovery.sealed_key import seal
 from trimaran.errors import UsageError
 from trimaran.hints import command_line
 from trimaran.system.durable_files import sync_all, sync_folder
+from trimaran.system.entries import link_status
 from trimaran.system.files import create_file
 from trimaran.system.ownership import reject_planted
 
@@ -117,7 +118,7 @@ def find_snapshot(path: Path) -> Path:
 
 def _describe(path: Path) -> SnapshotDescription:
     """Read the description of a snapshot that was found in a folder. Raises `UsageError` if it was planted."""
-    reject_planted(path, path.lstat())
+    reject_planted(path, link_status(path))
     return SnapshotFile(path).description
 
 

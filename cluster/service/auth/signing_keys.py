@@ -30,6 +30,7 @@ from state_machine.commands import AnyCommand, PutSigningKey, RetireSigningKey
 from state_machine.machine import StateMachine
 from state_machine.rules.token_lifetime import longest_token_lifetime_seconds
 from trimaran.system.durable_files import write_durably
+from trimaran.system.ownership import make_private_folder
 
 log = logging.getLogger("cluster.keys")
 
@@ -70,7 +71,7 @@ class NodeKeys:
 
     def load(self) -> None:
         """Read the keys from the disk, or create the first one. Raises `OSError`."""
-        self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+        make_private_folder(self._folder, parents=True)
         for path in sorted(self._folder.glob("*.key")):
             self._private[path.stem] = Ed25519PrivateKey.from_private_bytes(path.read_bytes())
         if not self._private:
