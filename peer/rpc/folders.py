@@ -5,6 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Final
 
+from peer.errors import require_valid_name
+from peer.paths import check_storable
 from trimaran.errors import usage_error
 from trimaran.home import primary_home
 
@@ -19,6 +21,16 @@ def default_parent(home: Path) -> Path:
     where every name could be a group of the first cluster.
     """
     return Path("~/Trimaran" if primary_home(home) == home else f"~/Trimaran-{home.name[:_PIN_CHARS]}")
+
+
+def default_folder(home: Path, group: str, name: str = "") -> Path:
+    """Return the default folder of a group, or of one of its shares, with `~` unexpanded. Blocks.
+
+    Other members have chosen the names. Raises `UsageError` if this system cannot store one.
+    """
+    for part in filter(None, (group, name)):
+        require_valid_name(part, check_storable, "Choose the folder yourself.")
+    return default_parent(home) / group / name
 
 
 def require_folder(path: Path) -> None:

@@ -15,14 +15,16 @@ from pathlib import Path
 
 from peer.home.records import GroupKey
 from peer.manifest_folder import HASH_GLOB
+from peer.paths import storable_name
 from trimaran.chunks import Chunk, blake3_digest
 from trimaran.system.durable_files import drop_cache
-from trimaran.system.files import open_for_update, read_at, read_into, write_all
+from trimaran.system.entries import list_folder
+from trimaran.system.files import file_status, open_for_update, read_at, read_into, write_all
 
 
 def chunk_name(group: GroupKey, chunk: Chunk) -> str:
     """Return the name of a chunk's file. Groups share no chunks, because knowing a hash grants no access."""
-    return f"{group.name}.{group.id}.{chunk.digest.hex()}"
+    return f"{storable_name(group.name)}.{group.id}.{chunk.digest.hex()}"
 
 
 @dataclass(eq=False)
@@ -36,7 +38,7 @@ class ChunkStore:
         # The file is not truncated, because another thread may be writing or reading the same bytes.
         descriptor = open_for_update(f"{self.folder}/{name}")
         try:
-            if os.fstat(descriptor).st_size and read_at(descriptor, len(data), 0) == data:
+            if file_status(descriptor).st_size and read_at(descriptor, len(data), 0) == data:
                 return False
             write_all(descriptor, data, 0)
             drop_cache(descriptor)  # This starts writeback.
@@ -61,7 +63,7 @@ class ChunkStore:
 
     def names(self) -> set[str]:
         """Return the names of the files that `chunk_name` has named. Raises OSError."""
-        names = os.listdir(self.folder) if self.folder.exists() else ()  # noqa: PTH208 - faster
+        names = list_folder(self.folder) if self.folder.exists() else ()
         return set(fnmatch.filter(names, f"*.{HASH_GLOB}"))
 
     def delete(self, names: Iterable[str]) -> None:

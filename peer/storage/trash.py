@@ -27,7 +27,7 @@ from typing import Final, NamedTuple
 from msgspec.structs import asdict, replace
 
 from peer.home.records import GroupKey, WorkingCopy
-from peer.paths import METADATA_FOLDER, PART_BYTES_MAX, base_name, temporary_name
+from peer.paths import METADATA_FOLDER, PART_BYTES_MAX, base_name, storable_name, temporary_name
 from peer.storage import sqlite_files
 from peer.storage.index import (
     ContentScope,
@@ -40,10 +40,19 @@ from peer.storage.index import (
 )
 from peer.storage.store import Store
 from trimaran.chunks import ChunkList, ChunkListError, buffer_for
+from trimaran.system import paths as system_paths
 from trimaran.system.durable_files import sync_folder, sync_open_folder
-from trimaran.system.entries import PROCESS_UMASK, DirEntryRef, Tree, remove_tree, rename_new
-from trimaran.system.file_systems import sync_at_least
-from trimaran.system.files import create_file, may_be_written, open_regular_file
+from trimaran.system.entries import (
+    PROCESS_UMASK,
+    DirEntryRef,
+    Tree,
+    is_link,
+    link_status,
+    remove_tree,
+    rename_new,
+)
+from trimaran.system.file_systems import sync_tree
+from trimaran.system.files import create_file, file_status, may_be_written, open_regular_file
 from trimaran.system.ownership import make_own_folder
 
 TRASH_RETENTION_SECONDS: Final = 30 * 86_400.0
@@ -76,7 +85,8 @@ class Origin(NamedTuple):
 
     def entry(self, path: str, signature: Signature, *, keeps_depth: bool = False) -> TrashRow:
         """Return the row of a local change at a new location. With `keeps_depth`, that ends with the whole of `path`."""
-        unique = secrets.token_hex(ID_CHARS // 2)
+        # The path of a snapshot may come straight from a manifest.
+        path, unique = "/".join(map(storable_name, path.split("/"))), secrets.token_hex(ID_CHARS // 2)
         # The entry keeps its original name after a unique id, so that users can find it by hand.
         original = base_name(path).encode()[len(unique) + 1 - PART_BYTES_MAX :].decode(errors="ignore")
         stored = f"{unique}-{original}"
@@ -85,7 +95,7 @@ class Origin(NamedTuple):
             group_key=str(self.group),
             share_id=self.share_id,
             name=self.name,
-            folder=str(self.folder),
+            folder=self.folder.as_posix(),
             path=path,
             version=self.version,
             is_inside=self.is_inside and "/" in path,  # A directory cannot move into itself.
@@ -100,7 +110,7 @@ def as_snapshot(row: TrashRow, content: bytes) -> TrashRow:
 
 def may_hold_links(path: Path) -> bool:
     """Whether a path is a symbolic link or a folder, and so must keep its depth when it moves."""
-    return os.path.islink(path) or os.path.isdir(path)  # noqa: PTH112, PTH114 - raise no PermissionError
+    return is_link(path) or os.path.isdir(path)  # noqa: PTH112 - raise no PermissionError
 
 
 def trash_root(row: TrashRow) -> Path:
@@ -110,7 +120,7 @@ def trash_root(row: TrashRow) -> Path:
 
 def stored_path(row: TrashRow) -> str:
     """Return the path of a trash entry relative to its `folder`."""
-    return str(location(row).relative_to(row.folder))
+    return location(row).relative_to(row.folder).as_posix()
 
 
 def location(row: TrashRow) -> Path:
@@ -124,7 +134,7 @@ def is_in_trash(row: TrashRow) -> bool:
 
 def open_entry(row: TrashRow) -> AbstractContextManager[int]:
     """Open a whole file in the trash for reading, without following a symlink. Raises OSError."""
-    return open_regular_file(str(location(row)), follows_links=False)
+    return open_regular_file(location(row).as_posix(), follows_links=False)
 
 
 def _remove_stored(row: TrashRow) -> None:
@@ -175,12 +185,12 @@ class Trash:
         """Return the entries, oldest first, after reconciling the index with manual deletions and edits."""
         with self._release_lock:
             rows, gone, changed = [], [], []
-            for row in self._index.trash(None if folder is None else str(folder)):
+            for row in self._index.trash(None if folder is None else folder.as_posix()):
                 if self._busy[row.folder]:
                     rows.append(row)
                     continue
                 try:
-                    now = Signature.from_stat(location(row).lstat())
+                    now = Signature.from_stat(link_status(location(row)))
                 except OSError:
                     if row.is_chunked:
                         rows.append(row)
@@ -205,12 +215,12 @@ class Trash:
     def changing(self, folder: Path) -> Iterator[None]:
         """Keep the rows of a folder's trash inside the block, even if their files have yet to arrive."""
         with self._busy_lock:
-            self._busy[str(folder)] += 1
+            self._busy[folder.as_posix()] += 1
         try:
             yield
         finally:
             with self._busy_lock:
-                self._busy[str(folder)] -= 1
+                self._busy[folder.as_posix()] -= 1
             self.on_changed()
 
     def add(self, folder: Path, rows: Mapping[Path, TrashRow]) -> None:
@@ -228,7 +238,7 @@ class Trash:
 
         Raises `UnfinishedError` for a database that is in use.
         """
-        sqlite_files.require_closed(str(copy.parent / path))
+        sqlite_files.require_closed((copy.parent / path).as_posix())
         at = tree.at(path)
         row = Origin.of(copy).entry(path, Signature.at(at), keeps_depth=may_hold_links(copy.parent / path))
         if known is not None and known.status is FileStatus.UNCHANGED and known.signature == row.signature:
@@ -291,11 +301,11 @@ class Trash:
         try:
             if not os.path.lexists(source):
                 self._assemble(row, temporary)
-            elif source.is_dir() and not source.is_symlink():
-                shutil.copytree(source, temporary, symlinks=True)
+            elif source.is_dir() and not is_link(source):
+                shutil.copytree(source, temporary, symlinks=True, ignore=_uncopyable_links)
             else:
                 shutil.copy2(source, temporary, follow_symlinks=False)
-            sync_at_least(target.folder)
+            sync_tree(target.folder, temporary)
             rename_new(DirEntryRef(target.folder, temporary.name), target)
         finally:
             remove_tree(temporary)
@@ -336,7 +346,7 @@ class Trash:
                 continue
             with suppress(OSError):
                 if row.scope is ContentScope.LOCAL:
-                    present_bytes = Path(row.folder, row.path).lstat().st_size
+                    present_bytes = link_status(Path(row.folder, row.path)).st_size
                     if row.reason is not TrashReason.REPLACED or 2 * present_bytes < row.size_bytes:
                         continue
                 if is_in_trash(row):
@@ -365,7 +375,7 @@ class Trash:
 
     def reclassify(self, row: TrashRow) -> None:
         """Make an entry that does not match its hash a local change."""
-        self._index.put_trash([as_local_change(row, Signature.from_stat(location(row).lstat()))])
+        self._index.put_trash([as_local_change(row, Signature.from_stat(link_status(location(row))))])
 
     def release_files(self, rows: Sequence[TrashRow]) -> None:
         """Delete the files of entries whose chunks are durable in the history store, and keep their rows."""
@@ -378,5 +388,10 @@ class Trash:
 def is_idle(row: TrashRow) -> bool:
     """Whether a trashed file matches its row, and no program that opened it earlier can change it."""
     with suppress(OSError), open_entry(row) as file:
-        return not may_be_written(file) and not was_modified(row, Signature.from_stat(os.fstat(file)))
+        return not may_be_written(file) and not was_modified(row, Signature.from_stat(file_status(file)))
     return False
+
+
+def _uncopyable_links(folder: str, names: list[str]) -> list[str]:
+    """Return the links that this system cannot create. `copytree` would copy the target of a junction instead."""
+    return [] if system_paths.has_links() else [name for name in names if is_link(Path(folder, name))]

@@ -13,10 +13,11 @@ import os
 from pathlib import Path
 
 from peer.home.records import FolderConfig, MetadataPlace, WorkingCopy
-from peer.paths import METADATA_FOLDER, staging_name
+from peer.paths import METADATA_FOLDER, staging_name, storable_name
 from peer.sync.state import transitions
 from peer.sync.state.folder_settings import has_content
 from peer.sync.state.live_copy import LiveCopy
+from trimaran.system.entries import is_link
 from trimaran.system.ownership import make_own_folder
 
 
@@ -24,7 +25,7 @@ def choose_place(path: Path, folder: FolderConfig | None) -> MetadataPlace:
     """Return where the working copy at `path` keeps its metadata. `folder` is its synced folder, if it has one."""
     if folder is not None and folder.check:
         return "parent"  # A directory cannot be exchanged with a part of itself.
-    if path.is_dir() and not path.is_symlink() and (prefers_inside(folder) or not _can_use_parent(path)):
+    if path.is_dir() and not is_link(path) and (prefers_inside(folder) or not _can_use_parent(path)):
         return "inside"
     return (
         "parent"
@@ -50,7 +51,7 @@ def _can_use_parent(path: Path) -> bool:
     except OSError as error:
         if error.errno == errno.EXDEV:
             return False
-    return os.access(path.parent, os.W_OK) and not path.is_mount()
+    return os.access(path.parent, os.W_OK) and not os.path.ismount(path)
 
 
 def create(directory: Path) -> None:
@@ -73,11 +74,11 @@ def prepare(live: LiveCopy, folder: FolderConfig | None) -> None:
 
 def mirror_marker(folder: FolderConfig) -> Path:
     """Return the path of the file that marks a directory as a mirror, whose contents may be replaced."""
-    path = Path(folder.path)
+    path, group = Path(folder.path), storable_name(folder.group.name)
     if folder.is_single_share and choose_place(path, None) != "inside":
         digest = hashlib.sha256(os.fsencode(path.name)).hexdigest()  # The name itself may be too long.
-        return path.parent / METADATA_FOLDER / f"mirror-of-{folder.group.name}-in-{digest}"
-    return path / METADATA_FOLDER / f"mirror-of-{folder.group.name}"
+        return path.parent / METADATA_FOLDER / f"mirror-of-{group}-in-{digest}"
+    return path / METADATA_FOLDER / f"mirror-of-{group}"
 
 
 def is_disk_unavailable(copy: WorkingCopy, folder: FolderConfig) -> bool:
