@@ -6,6 +6,7 @@ is *withheld*: it is listed in the metadata directory, and is not published unti
 
 from __future__ import annotations
 
+import codecs
 import os
 import stat
 import threading
@@ -29,7 +30,9 @@ from peer.paths import (
 from peer.patterns import Patterns, compile_ignore_file
 from trimaran.errors import TrimaranError, usage_error
 from trimaran.system.durable_files import write_durably
+from trimaran.system.entries import is_link, link_status
 from trimaran.system.ownership import make_own_folder
+from trimaran.system.paths import pattern_with_slashes
 from trimaran.version_cache import CACHE_MARKER
 
 IGNORE_FILE: Final = ".trimaranignore"
@@ -102,7 +105,7 @@ class Ignores:
         An ignored directory stands for its content. A withheld one does not, because the user may agree to it.
         """
         try:
-            is_folder = stat.S_ISDIR((self._parent / path).lstat().st_mode)
+            is_folder = stat.S_ISDIR(link_status(self._parent / path).st_mode)
             if issue := path and self.check(path, is_folder=is_folder):
                 yield path
             if is_folder and (not issue or issue is WITHHELD):
@@ -143,7 +146,7 @@ class Ignores:
 
     def _is_exposed(self, path: str) -> bool:
         location = self._parent / path
-        is_folder = location.is_dir() and not location.is_symlink()
+        is_folder = location.is_dir() and not is_link(location)
         # Below a directory that is ignored or withheld as a whole, the next change would not find the path again.
         is_hidden = self.covers(parent_of(path), is_folder=True)
         return is_hidden or self.check(path, is_folder=is_folder) is WITHHELD
@@ -214,10 +217,21 @@ def is_rule_file(path: str) -> bool:
 
 def _read_lines(path: str) -> tuple[str, ...]:
     try:
-        status = os.lstat(path)
+        status = link_status(path)
     except (FileNotFoundError, NotADirectoryError):
         return ()
     # Through a link, a member could change the rules unnoticed.
     if not stat.S_ISREG(status.st_mode) or status.st_size > FILE_BYTES_MAX:
         raise usage_error(f"It must be a regular file of at most {FILE_BYTES_MAX >> 10} KiB.")
-    return tuple(Path(path).read_text("utf-8-sig", "surrogateescape").split("\n"))
+    data = Path(path).read_bytes().removeprefix(codecs.BOM_UTF8)
+    if b"\0" in data:  # Windows PowerShell writes UTF-16, even when it appends to a file in UTF-8.
+        raise usage_error("It must be saved as UTF-8, and not as UTF-16.")
+    return tuple(pattern_with_slashes(_decoded(line)) for line in data.splitlines())
+
+
+def _decoded(line: bytes) -> str:
+    """Decode a line. Older programs on Windows write the ANSI code page, which is usually Windows-1252."""
+    try:
+        return line.decode()
+    except UnicodeDecodeError:
+        return line.decode("cp1252", "replace")

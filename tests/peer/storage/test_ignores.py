@@ -47,7 +47,16 @@ def test_hostile_and_malformed_patterns_match_nothing(tmp_path: Path) -> None:
     assert "env/pyvenv.cfg" in scanned_files(tmp_path, "!env")
 
 
-@pytest.mark.parametrize("rules", ["a\n" * 1001, "#" * 70_000, "**/a/" * 4], ids=["many", "large", "deep"])
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "cp1252"])
+def test_an_ignore_file_can_have_the_encodings_that_windows_writes(tmp_path: Path, encoding: str) -> None:
+    write(tmp_path, dict.fromkeys(("Gehälter.txt", "x.log", "readme"), ""))
+    (tmp_path / IGNORE_FILE).write_bytes("Gehälter.txt\r\n*.log\r\n".encode(encoding))
+    assert scanned_files(tmp_path) == {"readme"}
+
+
+@pytest.mark.parametrize(
+    "rules", ["a\n" * 1001, "#" * 70_000, "**/a/" * 4, "a\0\n\0"], ids=["many", "large", "deep", "UTF-16"]
+)
 def test_an_unusable_ignore_file_holds_its_own_directory(tmp_path: Path, rules: str) -> None:
     write(tmp_path, {f"docs/{IGNORE_FILE}": rules, "docs/diary": "", "readme": ""})
     assert scanned_files(tmp_path) == {"readme", f"docs/{IGNORE_FILE}"}
