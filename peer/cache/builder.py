@@ -16,22 +16,29 @@ from typing import Final
 import msgspec
 
 from cluster.api.types import FileView
+from peer.errors import require_valid_name
 from peer.home.records import GroupKey, Selection
 from peer.manifest import Manifest
 from peer.manifest_folder import ManifestFolder
-from peer.paths import path_in_share
+from peer.paths import check_storable, path_in_share
 from peer.storage.index import ContentLocation, FileStatus
-from peer.storage.plan import Selector, TargetEntry, target_entries
+from peer.storage.plan import Selector, TargetEntry, target_entries, without_unstorable
 from peer.storage.store import Store
 from trimaran.chunks import SMALL_BYTES_MAX, ChunkList
 from trimaran.errors import DeniedError, NotFoundError, usage_error
 from trimaran.formatting import format_names
 from trimaran.hints import command_line
 from trimaran.system.durable_files import sync_folder, sync_to_drive, write_durably
-from trimaran.system.entries import Tree, rename_over
+from trimaran.system.entries import Tree, link_status, rename_over
 from trimaran.system.file_systems import reflink
 from trimaran.system.files import create_file, open_regular_file
-from trimaran.system.ownership import copy_readers, is_owned_by_user, make_own_folder, reject_planted_path
+from trimaran.system.ownership import (
+    copy_readers,
+    is_owned_by_user,
+    make_own_folder,
+    make_private_folder,
+    reject_planted_path,
+)
 from trimaran.version_cache import (
     CACHE_MARKER,
     FILES,
@@ -53,11 +60,11 @@ def create_share_directory(share: Path) -> None:
     """Create the cache and the directory of a share, unless they exist. Raises `TrimaranError` if it is not writable."""
     root, marker = share.parent, share.parent / CACHE_MARKER
     try:
-        root.mkdir(mode=0o700, parents=True, exist_ok=True)
+        make_private_folder(root, parents=True)
         reject_planted_path(root)  # Another user may have created it since the caller looked.
         with suppress(FileExistsError), create_file(marker) as file:
             file.write(_MARKER_TEXT)
-        if not is_owned_by_user(marker.lstat(), root):
+        if not is_owned_by_user(link_status(marker), root):
             raise PermissionError(errno.EACCES, "it belongs to another user")
         with suppress(FileExistsError):
             create_file(root / LOCK).close()
@@ -180,7 +187,14 @@ class CacheBuilder:
         selector = Selector(Selection(tuple(patterns)))
         entries = target_entries(self._manifest, self._version.name, selector, follows_links=True)
         if self._manifest.kind == "file":
+            require_valid_name(self._version.name, check_storable, "Rename the share.")
             return entries
+        for path, issue in without_unstorable(entries)[1].items():
+            raise usage_error(
+                f"{path!r} cannot be cached: {issue.message}.",
+                "Select other files with `include`.",
+                code="unstorable",
+            )
         return {path_in_share(path): item for path, item in entries.items() if path != self._version.name}
 
     def leftovers(self) -> dict[bytes, list[ContentLocation]]:

@@ -162,7 +162,7 @@ class CacheDownload:
                 hint="Try again. If several machines share the cache, check that its file system supports locks.",
             ) from error
         finally:
-            self._store.stagings.pop(str(self._staging), None)
+            self._store.stagings.pop(self._staging.as_posix(), None)
             await self._offers.refresh(self._group, self._version.share_id, is_thorough=True)
 
     async def _attempt(

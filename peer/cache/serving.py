@@ -80,7 +80,7 @@ class _GroupFiles:
 
     def mark_suspect(self, path: str) -> None:
         for version in self.versions:
-            if path.startswith(f"{version.stored.directory}/") and path not in version.suspects:
+            if path.startswith(f"{version.stored.directory.as_posix()}/") and path not in version.suspects:
                 version.suspects.add(path)
                 with suppress(OSError):  # A new time makes the next hit or scan verify the file.
                     os.utime(path)
@@ -112,7 +112,7 @@ class ServedVersions:
 
     def watch(self, root: Path) -> None:
         """Look for versions in a cache soon, and from then on."""
-        self._new_roots.add(str(root))
+        self._new_roots.add(root.as_posix())
         self._must_scan.set()
 
     def chunked_hashes(self) -> set[bytes]:
@@ -134,7 +134,7 @@ class ServedVersions:
     async def _scan(self) -> None:
         # A download may add a version during the scan, which is then newer than the listing.
         before, new_roots, self._new_roots = dict(self._served), self._new_roots, set()
-        roots = {*self._saved.roots, *new_roots, str(self._store.home.default_cache)}
+        roots = {*self._saved.roots, *new_roots, self._store.home.default_cache.as_posix()}
         versions, used_roots = await asyncio.to_thread(self._list_versions, roots, self._known)
         self._known = {version.directory: version for version in versions}
         changed = [served for path, served in before.items() if path not in self._known]
@@ -222,7 +222,7 @@ class ServedVersions:
 
     def _load_files(self, stored: StoredVersion) -> dict[bytes, tuple[str, int]]:
         import_chunk_lists(self._store, stored)
-        root = stored.directory / FILES
+        root = (stored.directory / FILES).as_posix()
         return {file.file_hash: (f"{root}/{file.path}", file.size_bytes) for file in stored.record.files()}
 
     def _is_listed(self, record: VersionRecord) -> bool:
@@ -259,7 +259,10 @@ class ServedVersions:
 async def _verify(served: _ServedVersion) -> bool:
     """Clear the suspects of a version that are intact after all, and return whether there were any."""
     with suppress(OSError):
-        root, files = served.stored.directory / FILES, await asyncio.to_thread(served.stored.intact_files)
+        root, files = (
+            (served.stored.directory / FILES).as_posix(),
+            await asyncio.to_thread(served.stored.intact_files),
+        )
         if intact := served.suspects.copy().intersection(f"{root}/{file.path}" for file in files):
             served.suspects -= intact
             return True

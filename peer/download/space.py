@@ -104,7 +104,7 @@ class DiskSpace:
         trash = self._trash_of(group, folder)
         trash_bytes = total_used_bytes(trash)
         excess_bytes = (
-            self._store.index.used_bytes(group, str(folder)) + trash_bytes + added_bytes - quota_bytes
+            self._store.index.used_bytes(group, folder.as_posix()) + trash_bytes + added_bytes - quota_bytes
         )
         if excess_bytes > 0 and (
             lacking_bytes := self._history.make_room(trash, excess_bytes, frees_home=False)

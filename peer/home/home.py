@@ -49,7 +49,7 @@ from trimaran.stored_format import MigrationSteps
 from trimaran.structs import FrozenStruct
 from trimaran.system import locks
 from trimaran.system.durable_files import write_durably
-from trimaran.system.ownership import reject_foreign_home
+from trimaran.system.ownership import make_private_folder, reject_foreign_home
 from trimaran.version_cache import CACHE_DIRECTORY
 
 KEY_FILE = "peer.key"
@@ -82,11 +82,11 @@ class Home:
         self._lock_count = 0
         try:
             # The user may have chosen an existing folder, so its mode is left unchanged.
-            self.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+            make_private_folder(self.folder, parents=True)
             reject_foreign_home(self.folder)
             HOME_FORMAT.check(self.folder)
             make_key_directory(self.folder)
-            self.manifests.mkdir(mode=0o700, exist_ok=True)
+            make_private_folder(self.manifests)
             with contextlib.suppress(PermissionError):
                 self.manifests.chmod(0o700)
         except OSError as error:

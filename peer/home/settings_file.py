@@ -10,6 +10,7 @@ import tomlkit
 from trimaran.home import CONFIG_FILE, saved_ca_path
 from trimaran.settings import HomeOptions, load_home_options, saved_settings
 from trimaran.system.durable_files import write_durably
+from trimaran.system.ownership import make_private_folder
 
 _HEADING = "# Written by Trimaran. Options and environment variables override this file.\n"
 _writing = threading.Lock()
@@ -18,7 +19,7 @@ _writing = threading.Lock()
 def save_settings(home: Path, **settings: object) -> Path:
     """Atomically add or replace settings, and remove those that are None. Return the file. Thread-safe."""
     path = home / CONFIG_FILE
-    home.mkdir(mode=0o700, parents=True, exist_ok=True)
+    make_private_folder(home, parents=True)
     with _writing:
         document = tomlkit.parse(path.read_text(encoding="utf-8") if path.exists() else _HEADING)
         for key, value in settings.items():

@@ -24,6 +24,7 @@ from peer.home.records import GroupKey
 from peer.storage.chunk_store import ChunkStore
 from trimaran.chunks import Chunk
 from trimaran.system.durable_files import drop_cache
+from trimaran.system.ownership import make_private_folder
 
 T = TypeVar("T")
 
@@ -111,7 +112,7 @@ class ReadCache:
         """
         if (data := segment.data) is None:
             return
-        self.folder.mkdir(mode=0o700, exist_ok=True)
+        make_private_folder(self.folder)
         free_bytes, evicted = shutil.disk_usage(self.folder).free, []
         with self._lock:
             limit_bytes = min(CACHE_BYTES_MAX, DISK_SHARE_MAX * (free_bytes + self._disk_bytes))

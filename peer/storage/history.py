@@ -21,7 +21,6 @@ The order of eviction is a separate, pure policy; see `most_valuable_first` and 
 
 from __future__ import annotations
 
-import os
 import shutil
 import threading
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
@@ -42,7 +41,8 @@ from trimaran.batching import batched
 from trimaran.chunks import blake3_digest
 from trimaran.system.durable_files import sync_all, sync_folder
 from trimaran.system.file_systems import sync_file_system
-from trimaran.system.files import open_regular_file, read_at
+from trimaran.system.files import file_status, open_regular_file, read_at
+from trimaran.system.ownership import make_private_folder
 
 DEFAULT_BUDGET_BYTES_MAX: Final = 10 << 30
 BATCH_FILES: Final = 500
@@ -118,7 +118,7 @@ class History:
                 for row in admitted:
                     with suppress(OSError), open_entry(row) as file:
                         if self._write(row, file, on_write):
-                            copied.append(replace(row, mode=os.fstat(file).st_mode & 0o777))
+                            copied.append(replace(row, mode=file_status(file).st_mode & 0o777))
                         else:
                             self._trash.reclassify(row)
                 self._flush(copied)
@@ -132,7 +132,7 @@ class History:
         bytes_max = self.file_bytes_max()
         new = [replace(row, is_chunked=True) for row in rows if row.size_bytes <= bytes_max]
         with self._lock:
-            self._chunks.folder.mkdir(mode=0o700, exist_ok=True)
+            make_private_folder(self._chunks.folder)
             parts = self._parts(*new)
             new_bytes = sum(size for name, size in parts.items() if not (self._chunks.folder / name).exists())
             if new and self.used_bytes + new_bytes > self.budget_bytes():
@@ -159,7 +159,7 @@ class History:
     def _flush(self, rows: Iterable[TrashRow]) -> None:
         """Make the chunks of entries durable."""
         for name in {chunk_name(row.group, chunk) for row in rows for chunk in self._trash.chunks_of(row)}:
-            with open_regular_file(str(self._chunks.folder / name)) as file:
+            with open_regular_file((self._chunks.folder / name).as_posix()) as file:
                 if sync_file_system(file):
                     return
                 sync_all(file)

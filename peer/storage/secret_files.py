@@ -43,7 +43,7 @@ _SECRET_FOLDERS: Final = (
         HOME_MARKERS,
         re.compile(
             r"peer\.key|(next-)?login\.pem|links|linked|manifests|history|restored"
-            r"|state\.db(-wal|-shm)?|next-identity|joining-(?s:.*)|tracker-offer"
+            r"|state\.db(-wal|-shm)?|next-identity|joining-(?s:.*)|tracker-offer|control\.sock"
         ),
     ),
     _SecretFolder(
@@ -71,7 +71,7 @@ def secret_folder_markers(folder: Path) -> set[str]:
 
 def secret_file(path: Path) -> str:
     """Return a description of a resolved path if it is, or is inside, one of Trimaran's secrets, or "" otherwise."""
-    for entry in with_ancestors([str(path)]):
+    for entry in with_ancestors([path.as_posix()]):
         folder, _, name = entry.rpartition("/")
         # Resolving a path does not normalize its spelling on a case-insensitive disk.
         name = canonical_name(name)

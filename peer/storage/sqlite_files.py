@@ -11,11 +11,14 @@ import os
 from collections.abc import Mapping
 from contextlib import suppress
 from itertools import chain
+from pathlib import Path
 from typing import Final
 
 from peer.home.records import PathIssue
 from trimaran.errors import UnfinishedError
+from trimaran.system.entries import entries_below
 from trimaran.system.files import is_range_locked, open_regular_file
+from trimaran.system.paths import real_path
 from trimaran.system.processes import is_open_for_writing
 
 IN_USE: Final = PathIssue(
@@ -72,15 +75,15 @@ def is_in_use(path: str, *, counts_idle: bool = False) -> bool:
 
 
 def raise_if_waiting(issues: Mapping[str, PathIssue]) -> None:
-    """Raise `UnfinishedError` if there are issues, and all of them are databases in use."""
-    if set(issues.values()) == {IN_USE}:
-        raise UnfinishedError(f"{min(issues)}: {IN_USE.message}.", code=IN_USE.code)
+    """Raise `UnfinishedError` if there are issues, and all of them are databases or other files in use."""
+    if {issue.code for issue in issues.values()} == {IN_USE.code}:
+        path = min(issues)
+        raise UnfinishedError(f"{path}: {issues[path].message}.", code=IN_USE.code)
 
 
 def require_closed(path: str) -> None:
     """Raise `UnfinishedError` if a file, or any file below a directory, is a database in use."""
-    below = (f"{directory}/{name}" for directory, _, names in os.walk(path) for name in names)
-    for file in chain([path], below):
+    for file in chain([path], map(Path.as_posix, entries_below(path))):
         if is_in_use(file, counts_idle=True):
             raise_if_waiting({file: IN_USE})
 
@@ -93,8 +96,8 @@ def _header(path: str) -> bytes:
 
 def _has_live_log(path: str) -> bool:
     """Whether a side file has data. One that is left after its use is empty, or starts with zeros."""
-    real_path = os.path.realpath(path)
-    return any(any(_header(real_path + suffix)) for suffix in ("-wal", "-journal"))
+    resolved = real_path(path)
+    return any(any(_header(resolved + suffix)) for suffix in ("-wal", "-journal"))
 
 
 def _is_locked(path: str, *, counts_readers: bool) -> bool:

@@ -5,7 +5,6 @@ A member can leave any number of unfinished downloads behind, so a lookup must n
 
 from __future__ import annotations
 
-import os
 import re
 from collections.abc import Iterator, Set
 from contextlib import suppress
@@ -13,13 +12,14 @@ from pathlib import Path
 from typing import Final
 
 from peer.home.records import GroupKey
+from trimaran.system.entries import ListedEntry, scan_folder
 
 _HASH_NAME: Final = re.compile("[0-9a-f]{64}")
 
 
-def entries_by_hash(folder: Path | str) -> Iterator[tuple[bytes, os.DirEntry[str]]]:
+def entries_by_hash(folder: Path | str) -> Iterator[tuple[bytes, ListedEntry]]:
     """Yield the entries of a folder that are named by a file hash, each with that hash. Raises OSError."""
-    with os.scandir(folder) as entries:
+    with scan_folder(folder) as entries:
         for entry in entries:
             if _HASH_NAME.fullmatch(entry.name):
                 yield bytes.fromhex(entry.name), entry

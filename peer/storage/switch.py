@@ -14,7 +14,16 @@ from collections.abc import Iterator
 from contextlib import suppress
 
 from trimaran.errors import ConflictError, TrimaranError
-from trimaran.system.entries import DirEntryRef, Tree, exchange, hard_link, make_folder, rename_new
+from trimaran.system.entries import (
+    DirEntryRef,
+    Tree,
+    exchange,
+    hard_link,
+    list_folder,
+    make_folder,
+    rename_new,
+)
+from trimaran.system.files import file_status
 
 
 def cannot_switch(why: str) -> TrimaranError:
@@ -29,7 +38,7 @@ def walk(tree: Tree, top: str) -> Iterator[tuple[str, os.stat_result]]:
         with suppress(FileNotFoundError):
             status = tree.at(path).status()
             if stat.S_ISDIR(status.st_mode):
-                paths += [f"{path}/{name}" for name in os.listdir(tree.at(f"{path}/.").folder)]  # noqa: PTH208
+                paths += [f"{path}/{name}" for name in list_folder(tree.at(f"{path}/.").folder)]
             yield path, status
 
 
@@ -39,7 +48,7 @@ def link_tree(live: Tree, assembled: Tree, top: str) -> Iterator[str]:
         source, target = live.at(path), assembled.at(path)
         if not stat.S_ISDIR(status.st_mode):
             _link(source, target)
-        elif status.st_dev != os.fstat(live.root).st_dev:
+        elif status.st_dev != file_status(live.root).st_dev:
             raise cannot_switch("it has a mount point")
         else:
             make_folder(target, stat.S_IMODE(status.st_mode) | stat.S_IRWXU)

@@ -10,6 +10,7 @@ path: sync publishes the rest, while a manual share stops with `raise_for_issues
 
 from __future__ import annotations
 
+import errno
 import os
 import stat
 from collections.abc import Collection, Container, Mapping, Sequence
@@ -22,9 +23,11 @@ from msgspec import Struct
 from peer.home.records import PathIssue
 from peer.manifest import Kind
 from peer.paths import (
+    NO_LINKS,
     PathError,
     check_entry,
     check_link,
+    check_storable,
     covering_path,
     is_reserved_name,
     path_in_share,
@@ -47,10 +50,14 @@ from trimaran.chunks import SMALL_BYTES_MAX
 from trimaran.errors import Exit, TrimaranError, UsageError
 from trimaran.hints import shell_line
 from trimaran.structs import FrozenStruct
+from trimaran.system import paths as system_paths
+from trimaran.system.entries import ListedEntry, path_status, scan_folder
+from trimaran.system.paths import real_path
 from trimaran.values import exact_pattern
 
 _DETAILS_MAX: Final = 50  # The maximum number of paths listed in an error.
 _EXCLUDES_PROPOSED_MAX: Final = 30
+LOCKED: Final = PathIssue("unreadable", "it is open in another program")
 
 
 class ScannedFile(Struct, frozen=True, gc=False):
@@ -125,22 +132,22 @@ def scan(path: Path, options: ScanOptions, only: Collection[str] | None = None) 
         path = path.resolve(strict=True)  # A symlink that the user names explicitly may point anywhere.
         if description := secret_file(path):
             raise _key_error(path, description)
-        top = path.stat()
+        top = path_status(path)
         walk = _Walk(Scan(path, "folder" if stat.S_ISDIR(top.st_mode) else "file"), options, only)
         if path.name not in options.known and walk.leaves_out(
             path.name, is_folder=walk.scan.kind == "folder"
         ):
             return walk.scan
         if stat.S_ISREG(top.st_mode):
-            if sqlite_files.is_side_file(str(path)):
+            if sqlite_files.is_side_file(path.as_posix()):
                 raise _not_shareable_error(path, {path.name: "a side file of an SQLite database"})
-            if sqlite_files.is_being_written(str(path)):
+            if sqlite_files.is_being_written(path.as_posix()):
                 return Scan(path, "file", issues={path.name: sqlite_files.IN_USE})
             file = UNCHANGED_FILE if path.name in options.unchanged else ScannedFile.from_stat(top)
             return Scan(path, "file", {path.name: file})
         if not stat.S_ISDIR(top.st_mode):
             raise _not_shareable_error(path, {path.name: "neither a file nor a folder"})
-        walk.add_folder(str(path), path.name, (top.st_dev, top.st_ino))
+        walk.add_folder(path.as_posix(), path.name, (top.st_dev, top.st_ino))
     except (OSError, RuntimeError) as error:  # `resolve` raises RuntimeError for a symlink loop.
         raise unreadable_error(path, error) from error
     return walk.scan
@@ -153,7 +160,7 @@ def raise_for_issues(found: Scan) -> None:
         return {path: issue.message for path, issue in found.issues.items() if issue.code == code}
 
     for path, reason in (reasons_with("unreadable") | reasons_with("ignore-file")).items():
-        raise _unreadable_error(str(found.path.parent / path), reason, Exit.DENIED, "unreadable")
+        raise _unreadable_error((found.path.parent / path).as_posix(), reason, Exit.DENIED, "unreadable")
     if ignored := found.ignored.get(found.path.name):
         raise _not_shareable_error(found.path, {found.path.name: ignored.message})
     if found.outside_links > 1 and found.outside_links == len(found.issues) and not found.files:
@@ -209,7 +216,7 @@ class _Walk:
 
         `ancestors` holds (device, inode) pairs, to detect loops.
         """
-        with os.scandir(location) as entries:
+        with scan_folder(location) as entries:
             by_name = {entry.name: entry for entry in entries}
         if description := secret_folder(by_name):
             if folder == self.scan.path.name:
@@ -234,7 +241,7 @@ class _Walk:
                 del self.scan.files[path]
                 self._skip(path, sqlite_files.IN_USE)
 
-    def _add(self, entry: os.DirEntry[str], path: str, ancestors: tuple[tuple[int, int], ...]) -> None:
+    def _add(self, entry: ListedEntry, path: str, ancestors: tuple[tuple[int, int], ...]) -> None:
         """Add an entry and its subtree to the scan. Raises PathError if it cannot be shared, and OSError."""
         relative = path_in_share(path)
         is_new = path not in self._options.known
@@ -248,9 +255,12 @@ class _Walk:
             if self.leaves_out(path, is_folder=is_folder):
                 return
             check_entry(relative)
+            check_storable(entry.name)
         status = entry.stat(follow_symlinks=False)
         is_link = stat.S_ISLNK(status.st_mode)
-        target = _inner_target(entry.path, relative) if is_link else None
+        if is_link and not system_paths.has_links() and not self._options.dereference:
+            raise PathError(relative, NO_LINKS)
+        target = _inner_target(entry.path, relative) if is_link and system_paths.has_links() else None
         if is_link and target is None:
             if reason := self._dereference_problem(Path(entry.path), status, ancestors):
                 raise PathError(relative, reason)
@@ -312,7 +322,7 @@ class _Walk:
             return "a link to nowhere"
         if description := secret_file(real):
             return f"a link to {description}"
-        target_status = real.stat()
+        target_status = path_status(real)
         identity = target_status.st_dev, target_status.st_ino
         is_ancestor = identity in ancestors or self.scan.path.is_relative_to(real)
         return "a link to a folder that it is in" if is_ancestor else ""
@@ -328,7 +338,7 @@ def _inner_target(link: str, relative: str) -> str | None:
     target = os.readlink(link)  # noqa: PTH115 - a Path would drop "./"
     candidates = [target]
     if not target.startswith("/"):
-        candidates.append(os.path.relpath(os.path.realpath(link), os.path.realpath(Path(link).parent)))
+        candidates.append(os.path.relpath(real_path(link), real_path(Path(link).parent)))
     for candidate in candidates:
         try:
             check_link(relative, candidate)
@@ -336,7 +346,7 @@ def _inner_target(link: str, relative: str) -> str | None:
             continue
         # Below a dereferenced link, ".." resolves differently here than it will on the receiver.
         in_share = os.path.normpath(Path(link.removesuffix(relative), relative).parent / candidate)
-        if os.path.realpath(in_share) == os.path.realpath(link):
+        if real_path(in_share) == real_path(link):
             return candidate
     return None
 
@@ -376,12 +386,16 @@ def _not_shareable_error(
 
 
 def unreadable_issue(error: OSError) -> PathIssue:
+    if error.errno == errno.ETXTBSY:
+        return LOCKED
     return PathIssue("unreadable", error.strerror or str(error))
 
 
 def unreadable_error(path: Path, error: Exception) -> TrimaranError:
     reason = error.strerror if isinstance(error, OSError) and error.strerror else str(error)
-    where = error.filename if isinstance(error, OSError) and isinstance(error.filename, str) else str(path)
+    where = (
+        error.filename if isinstance(error, OSError) and isinstance(error.filename, str) else path.as_posix()
+    )
     exit_code, code = Exit.USAGE, "unreadable"
     if isinstance(error, FileNotFoundError):
         exit_code, code = Exit.NOT_FOUND, "no-such-path"

@@ -5,7 +5,6 @@ The walk blocks, reads only metadata, and never follows symlinks.
 
 from __future__ import annotations
 
-import os
 from collections.abc import Collection, Container
 from pathlib import Path
 from typing import Final
@@ -19,7 +18,8 @@ from peer.paths import (
 )
 from peer.storage import sqlite_files
 from peer.storage.plan import Selector
-from trimaran.system.entries import Tree
+from trimaran.system.entries import Tree, scan_folder
+from trimaran.system.files import file_status
 
 DEPTH_MAX: Final = 200  # Folders that are nested deeper are left alone.
 
@@ -34,7 +34,7 @@ def untracked(
     cannot store. With `only`, the walk covers just these subtrees and their ancestors.
     """
     ancestors = set(with_ancestors(only or ()))
-    parent = str(root.parent)
+    parent = root.parent.as_posix()
     found: list[str] = []
     device = (root if root.is_dir() else root.parent).stat().st_dev
 
@@ -42,9 +42,9 @@ def untracked(
         """Add a folder's untracked entries to `found`. Return whether all of its entries were added."""
         try:
             descriptor = tree.at(f"{folder}/.").folder
-            with os.scandir(descriptor) as entries:
+            with scan_folder(descriptor) as entries:
                 names = {entry.name: entry.is_dir(follow_symlinks=False) for entry in entries}
-            if os.fstat(descriptor).st_dev != device or (METADATA_FOLDER in names and folder not in known):
+            if file_status(descriptor).st_dev != device or (METADATA_FOLDER in names and folder not in known):
                 return False
         except OSError:  # This includes a file or link where the folder should be.
             return False

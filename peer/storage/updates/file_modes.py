@@ -9,8 +9,8 @@ from pathlib import Path
 
 from peer.paths import temporary_name
 from peer.storage.updates.disk_errors import unless_unsupported
-from trimaran.system.entries import DirEntryRef
-from trimaran.system.files import open_regular_file, set_mode
+from trimaran.system.entries import DirEntryRef, link_status
+from trimaran.system.files import file_status, open_regular_file, set_mode
 
 
 @lru_cache(maxsize=1024)
@@ -36,7 +36,7 @@ def stores_executable_bit(folder: Path) -> bool:
 
 def regular_file_status(path: Path | str) -> os.stat_result | None:
     try:
-        status = os.lstat(path)
+        status = link_status(path)
     except OSError:
         return None
     return status if stat.S_ISREG(status.st_mode) else None
@@ -61,7 +61,7 @@ def with_executable_bit(mode: int, *, executable: bool) -> int:
 
 def set_executable(at: DirEntryRef, *, executable: bool) -> None:
     with open_regular_file(at.name, folder=at.folder, follows_links=False) as file, unless_unsupported():
-        mode = stat.S_IMODE(os.fstat(file).st_mode)
+        mode = stat.S_IMODE(file_status(file).st_mode)
         new_mode = with_executable_bit(mode, executable=executable)
         if new_mode != mode:
             set_mode(file, new_mode)

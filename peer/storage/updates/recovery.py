@@ -69,7 +69,7 @@ def _recover_journal(copy: WorkingCopy, store: Store, pending: Mapping[str, Row]
     staging = copy.staging.path if copy.staging else ""
     recovered: RowChanges = {}
     trashed = [
-        old for old in store.index.trash(str(copy.parent)) if old.path in pending and not old.is_chunked
+        old for old in store.index.trash(copy.parent.as_posix()) if old.path in pending and not old.is_chunked
     ]
     in_transit = _files_in_transit(copy, trashed, pending)
     with Tree(copy.parent) as tree:

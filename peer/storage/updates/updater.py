@@ -87,7 +87,9 @@ from trimaran.system.entries import (
     PROCESS_UMASK,
     DirEntryRef,
     Tree,
+    entries_below,
     exchange,
+    is_link,
     make_folder,
     rename_in_use,
     rename_new,
@@ -132,7 +134,7 @@ class Updater:
     protects_idle_databases: bool = False
 
     def __post_init__(self) -> None:
-        self._parent = str(self._copy.parent)
+        self._parent = self._copy.parent.as_posix()
         self._umask = PROCESS_UMASK if self.umask is None else self.umask
         self._outcome = Outcome()
         self._staged: dict[str, Row] = {}  # The new rows of the staged entries, by target path.
@@ -267,6 +269,10 @@ class Updater:
             # The FUSE driver for exFAT reports a forbidden character as ENOENT.
             if step.old is None and not _FAT_FORBIDDEN.isdisjoint(step.path):
                 self._report(step, _BAD_NAME)
+            elif (
+                step.source in self._outcome.issues
+            ):  # The file that was to move here is still in its old place.
+                self._outcome.issues[step.path] = self._outcome.issues[step.source]
             else:
                 self._outcome.is_outdated = True
                 self._report(step, "it was deleted during the update")
@@ -275,6 +281,10 @@ class Updater:
                 raise
             if error.errno in _BAD_NAME_ERRORS:
                 self._report(step, _BAD_NAME)
+            elif error.errno == errno.ETXTBSY:
+                self._outcome.issues[step.path] = PathIssue(
+                    "in-use", f"it cannot be written: {error.strerror}"
+                )
             else:
                 self._report(step, f"it cannot be written: {error.strerror}")
 
@@ -523,7 +533,7 @@ def _duplicate(folder: int, name: str, new_name: str) -> None:
 def _has_only_ignored_files(folder: Path) -> bool:
     ignored = Patterns(DEFAULT_IGNORES)
     return all(
-        ignored.match(path.name) for path in folder.rglob("*") if path.is_symlink() or not path.is_dir()
+        ignored.match(path.name) for path in entries_below(folder) if is_link(path) or not path.is_dir()
     )
 
 
