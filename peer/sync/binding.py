@@ -59,7 +59,8 @@ class Binder:
             while live.searches:
                 live.searches.popitem()[1].cancel()
         if head is None:
-            self._store.stagings.pop(str(copy.staging_path), None)  # Withdrawn content must not be reused.
+            # Withdrawn content must not be reused.
+            self._store.stagings.pop(copy.staging_path.as_posix(), None)
             live.apply(transitions.record_removal)
         else:
             if copy.base is not None and head.editors != copy.base.editors:

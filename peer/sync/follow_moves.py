@@ -26,7 +26,7 @@ from peer.sync.state import transitions
 from peer.sync.state.live_copy import LiveCopy
 from peer.sync.state.local_state import Change
 from trimaran.system.durable_files import sync_open_folder
-from trimaran.system.entries import PROCESS_UMASK, Tree, rename_new
+from trimaran.system.entries import PROCESS_UMASK, Tree, link_status, rename_new
 
 _MOVED: Final = PathIssue("moved", "it was moved here, and the group's changes follow once that is published")
 
@@ -65,7 +65,7 @@ def changed_files(live: LiveCopy, folder: FolderConfig) -> dict[str, Signature]:
     found, ignores, files = live.local.observation, ignores_of(live.copy, folder), {}
     for path in (*found.changes, *found.added):
         with suppress(OSError):
-            status = (live.copy.parent / path).lstat()
+            status = link_status(live.copy.parent / path)
             if stat.S_ISREG(status.st_mode) and not ignores.covers(path):
                 files[path] = Signature.from_stat(status)
     return files
@@ -113,7 +113,7 @@ def follow_remote_moves(
                 continue
             with suppress(OSError):  # The file then stays, and is published at its old path.
                 source = sources.at(path)
-                is_open = sqlite_files.is_in_use(str(copy.parent / path), counts_idle=True)
+                is_open = sqlite_files.is_in_use((copy.parent / path).as_posix(), counts_idle=True)
                 if is_open or Signature.at(source).inode != signature.inode:
                     continue
                 target = targets.at(destination, folder_mode=0o777 & ~PROCESS_UMASK)

@@ -42,6 +42,8 @@ from peer.storage.unsafe_paths import first_unsafe_path
 from peer.sync import errors
 from peer.sync.state import folder_settings
 from trimaran.errors import DeniedError, TrimaranError
+from trimaran.system.entries import link_status, list_folder, scan_folder
+from trimaran.system.paths import real_path
 from trimaran.values import exact_pattern
 
 _IN_THE_WAY: Final = PathIssue(
@@ -118,13 +120,13 @@ class PrivatePaths:
     def is_private_file(self, path: str) -> bool:
         """Whether a path is private by its name, or by the content that it has now."""
         with suppress(OSError):
-            if self._is_secret_file(path, (self._copy.parent / path).lstat()):
+            if self._is_secret_file(path, link_status(self._copy.parent / path)):
                 return True
         return self._matching_rules(path, is_folder=False) is not None
 
     def blocked_paths(self, plan: Plan) -> dict[str, PathIssue]:
         """Return the paths at which a merge would set aside a private entry, or adopt it under another spelling."""
-        list_names = cache(lambda folder: set(os.listdir(folder)))  # noqa: PTH208 - only names are needed
+        list_names = cache(lambda folder: set(list_folder(folder)))
         blocked, ignores = {}, ignores_of(self._copy, self._folder)
         for step in (*plan.keeps, *(step for step in plan.puts if step.is_conflict)):
             try:
@@ -149,7 +151,7 @@ class PrivatePaths:
         """Return a private file that may become publishable if `source` moves to `target`, or None. Raises OSError."""
         ignores = ignores_of(self._copy, self._folder)
         later_ignores = ignores.after_move(source, target)
-        is_directory = stat.S_ISDIR((self._copy.parent / source).lstat().st_mode)
+        is_directory = stat.S_ISDIR(link_status(self._copy.parent / source).st_mode)
         for path, is_folder in self._walk(source) if is_directory else [(source, False)]:
             if is_folder or not (self.is_private_file(path) or ignores.covers(path)):
                 continue
@@ -169,7 +171,7 @@ class PrivatePaths:
         except TrimaranError:  # The patterns lead through too many directories.
             return True
         named = posixpath.normpath(f"{link}/../{target}")
-        resolved = os.path.relpath(os.path.realpath(self._copy.parent / named), self._copy.parent)
+        resolved = posixpath.relpath(real_path(self._copy.parent / named), self._copy.parent.as_posix())
         for patterns, path in ((stricter, link), (lenient, named), (lenient, resolved)):
             entry = fold_case(f"{path}/{_UNRELATED_NAME}")
             if patterns.match(path_in_share(entry)):
@@ -198,7 +200,7 @@ class PrivatePaths:
         if not step.is_conflict:
             is_folder = step.old is not None and step.old.is_folder
             return on_disk != step.path and self._exact.is_private(on_disk, is_folder=is_folder)
-        status = (self._copy.parent / on_disk).lstat()
+        status = link_status(self._copy.parent / on_disk)
         is_folder = stat.S_ISDIR(status.st_mode)
         if self._matching_rules(on_disk, is_folder=is_folder) is not None:
             return True
@@ -251,7 +253,7 @@ class PrivatePaths:
             if name in list_names(parent):
                 on_disk += f"/{name}"
                 continue
-            (parent / name).lstat()
+            link_status(parent / name)
             same = [other for other in list_names(parent) if canonical_name(other) == canonical_name(name)]
             if len(same) != 1:
                 return None
@@ -263,7 +265,7 @@ class PrivatePaths:
         pending = [root]
         while pending:
             folder = pending.pop()
-            with os.scandir(self._copy.parent / folder) as entries:
+            with scan_folder(self._copy.parent / folder) as entries:
                 for entry in entries:
                     path, is_folder = f"{folder}/{entry.name}", entry.is_dir(follow_symlinks=False)
                     if is_folder:
@@ -359,7 +361,7 @@ def database_identities(copy: WorkingCopy, paths: Iterable[str]) -> list[tuple[i
     for path in paths:
         if path.endswith(ENCRYPTED_SUFFIX):
             with suppress(OSError):
-                status = (copy.parent / path).lstat()
+                status = link_status(copy.parent / path)
                 identities.append((status.st_ino, status.st_mtime_ns))
     return identities
 

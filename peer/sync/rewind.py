@@ -108,7 +108,7 @@ class Rewinder:
         entries = live.local.observation.changes
         if not folder.publishes:  # Its regular scans do not list the files.
             found = scan(Path(copy.path), saved_scan_options(self._store, copy, folder))
-            if str(found.path) != copy.path:
+            if found.path.as_posix() != copy.path:
                 return {}
             entries = {path: file for path, file in found.files.items() if selector.selects(path)}
             entries |= {path: FOLDER_ROW for path in found.folders if selector.selects(path, is_folder=True)}
@@ -125,7 +125,7 @@ class Rewinder:
         # A two-way folder would publish these files anyway. Any other must not serve what it has not downloaded.
         scope = ContentScope.GROUP if situation.folder.publishes else ContentScope.LOCAL
         # The history store protects one published state of each file, and that must remain the user's own.
-        trash = await asyncio.to_thread(self._store.index.trash, str(live.copy.parent))
+        trash = await asyncio.to_thread(self._store.index.trash, live.copy.parent.as_posix())
         protected = {row.path for row in trash if row.reason is TrashReason.SHARED}
         hashed: dict[str, Row] = {}
         rows: RowChanges = {}

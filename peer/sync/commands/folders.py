@@ -34,11 +34,13 @@ from peer.sync.state.live_copy import LiveCopy
 from peer.sync.state.local_state import LocalState
 from peer.sync.top_level.discovery import TopLevel
 from peer.tracker.agent import TrackerAgent
-from trimaran.errors import ConflictError, DeniedError, TrimaranError, UnfinishedError
+from trimaran.errors import ConflictError, DeniedError, TrimaranError, UnfinishedError, usage_error
 from trimaran.formatting import format_names
 from trimaran.hints import command_line
 from trimaran.reports import SyncMode
+from trimaran.system import file_systems
 from trimaran.system.durable_files import sync_folder
+from trimaran.system.entries import is_link
 from trimaran.system.ownership import resolve_trusted_links
 from trimaran.tasks import finish_even_if_cancelled, wait_for_event
 
@@ -100,6 +102,12 @@ class Folders:
         Selector(folder.selection)  # These raise for an invalid pattern.
         Patterns((*folder.allow_secrets, *folder.allow_unsafe))
         self._copies.reject_replica(path)
+        if problem := await asyncio.to_thread(file_systems.sync_problem, path):
+            raise usage_error(
+                f"{path} cannot be synced: {problem}. Nothing was changed.",
+                "Choose a folder on a local disk.",
+                code="folder-unusable",
+            )
         if folder.receives:
             if folder.is_group_folder:
                 reject_group_folder(folder.group.name, path)
@@ -240,7 +248,9 @@ class Folders:
         """Return the working copies, of any group, at the path of a single share or directly in a group folder."""
         if folder.is_single_share:
             return self._copies.at(folder.path)
-        return [live for live in self._copies.within(folder.path) if str(live.copy.parent) == folder.path]
+        return [
+            live for live in self._copies.within(folder.path) if live.copy.parent.as_posix() == folder.path
+        ]
 
     def _own_copy_paths(self, folder: FolderConfig) -> set[str]:
         """Return the paths of the existing working copies that a new folder may take over."""
@@ -401,9 +411,9 @@ class Folders:
         """Move a send-only folder to where its symbolic link, such as `current`, leads now, if that exists."""
         links: list[Path] = []
         target = await asyncio.to_thread(resolve_trusted_links, Path(folder.link), links.append)
-        if str(target) == folder.path or not await asyncio.to_thread(target.exists):
+        if target.as_posix() == folder.path or not await asyncio.to_thread(target.exists):
             return
-        if any(self._copies.at(str(parent)) for path in (*links, target) for parent in path.parents):
+        if any(self._copies.at(parent.as_posix()) for path in (*links, target) for parent in path.parents):
             raise DeniedError(
                 f"{folder.link} leads into another share, which its editors can change. Nothing was published.",
                 code="unsafe-link",
@@ -435,7 +445,8 @@ class Folders:
             with self._trash.changing(Path(folder.path).parent), self._store.database.transaction():
                 if not moved.link:
                     self._store.index.move_trash(
-                        folder.path, str(Path(moved.path).parent) if folder.is_single_share else moved.path
+                        folder.path,
+                        Path(moved.path).parent.as_posix() if folder.is_single_share else moved.path,
                     )
                 for live, copy in records.items():
                     if live.is_saved:
@@ -503,7 +514,7 @@ def _prepare_directory(folder: FolderConfig, copy_paths: Collection[str]) -> Non
             marker.unlink()
     elif not os.path.lexists(marker) and folder.path not in copy_paths and os.path.lexists(path):
         entries = list(path.iterdir()) if path.is_dir() else [path]
-        others = [entry for entry in entries if str(entry) not in copy_paths]
+        others = [entry for entry in entries if entry.as_posix() not in copy_paths]
         if foreign := sorted(ascii(entry.name)[1:-1] for entry in others if _may_hold_user_data(entry)):
             raise ConflictError(
                 f"{folder.path} contains files that are not a working copy of {folder.target} ({format_names(foreign)}). Nothing was changed.",
@@ -534,7 +545,7 @@ def _may_hold_user_data(path: Path) -> bool:
     if is_housekeeping(path.name):
         return False
     try:
-        return path.is_symlink() or any(path.iterdir())
+        return is_link(path) or any(path.iterdir())
     except OSError:  # It is a file, or cannot be read.
         return True
 

@@ -219,7 +219,7 @@ class Gets:
         except UnavailableError:
             # An unfinished download continues when a tracker or a peer responds.
             for live in self._copies.by_name(group, name):
-                if isinstance(live.copy.request, GetRequest) and live.copy.path == str(target):
+                if isinstance(live.copy.request, GetRequest) and live.copy.path == target.as_posix():
                     return live.copy.request.version, live.copy.group
             raise
         key = self._agent.credentials.require_group(group)
@@ -256,7 +256,7 @@ class Gets:
                             if error.code == "rename-blocked":
                                 raise errors.not_renamed(live.copy, error) from error
                     break
-        at_target = [live for live in copies.at(str(target)) if live.copy.group == group]
+        at_target = [live for live in copies.at(target.as_posix()) if live.copy.group == group]
         for live in at_target:
             if live.copy.share_id == version.share_id:
                 return live
@@ -404,7 +404,7 @@ def _result_of(
     return DownloadResult(
         group=copy.group.name,
         name=copy.name,
-        path=str(path),
+        path=path.as_posix(),
         size_bytes=download.size_bytes,
         manifest_id=manifest.id,
         version=download.version.version,
@@ -414,10 +414,10 @@ def _result_of(
         reused_bytes=max(0, download.size_bytes - received_bytes),
         sources=progress.sources,
         sha256=sha256,
-        trash_path=str(location(changes[0])) if changes else None,
+        trash_path=location(changes[0]).as_posix() if changes else None,
         is_own_copy=result.is_own_copy,
         trashed=len(result.trashed),
-        trashed_changes=[str(copy.parent / row.path) for row in changes],
+        trashed_changes=[(copy.parent / row.path).as_posix() for row in changes],
         unsafe_paths=result.unsafe_paths,
         outdated_files=result.outdated_files,
     )

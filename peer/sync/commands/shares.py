@@ -30,9 +30,10 @@ from peer.sync.state.copies import WorkingCopies
 from peer.sync.state.live_copy import LiveCopy, result_of_request
 from peer.sync.top_level.renames import Renames
 from peer.tracker.agent import TrackerAgent
-from trimaran.errors import ConflictError, NotFoundError, TrimaranError, UnavailableError
+from trimaran.errors import ConflictError, NotFoundError, TrimaranError, UnavailableError, usage_error
 from trimaran.hints import command_line, shell_line
 from trimaran.reports import OnProgress, ShareResult
+from trimaran.system.entries import is_link
 from trimaran.system.ownership import resolve_trusted_links
 from trimaran.tasks import finish_even_if_cancelled
 
@@ -55,13 +56,17 @@ class Shares:
     async def name_for(self, group: str, path: Path, name: str | None = None) -> tuple[Path, str]:
         """Return the real path, and the name to share it under. A working copy keeps its share's name."""
         real = Path(path_as_utf8(await asyncio.to_thread(resolve_trusted_links, path)))
+        if not real.name:
+            raise usage_error(f"{real} is a whole drive. Nothing was shared.", "Share the folders on it.")
         # A link such as `latest` stands for the same share whatever it leads to.
-        named = path if await asyncio.to_thread(path.is_symlink) else real
+        named = path if await asyncio.to_thread(is_link, path) else real
         # macOS writes accented letters as two code points, and the trackers store names in composed form.
         own_name = unicodedata.normalize("NFC", named.name)
         if name is None:
             key = GroupKey(group, self._agent.credentials.group_id(group) or 0)
-            known = [live for live in self._copies.at(str(real)) if live.copy.group == key and live.copy.base]
+            known = [
+                live for live in self._copies.at(real.as_posix()) if live.copy.group == key and live.copy.base
+            ]
             names = [live.name for live in known if not live.copy.is_removed]
             name = own_name if own_name in names or not names else names[-1]
         name = unicodedata.normalize("NFC", name)
@@ -95,7 +100,7 @@ class Shares:
                 is_offline = True
         key = agent.credentials.require_group(group)
         path, share_name = await self.name_for(group, path, name)
-        self._copies.reject_checked_mirror(str(path))
+        self._copies.reject_checked_mirror(path.as_posix())
         async with self._copies.request_lock((group, share_name)):
             live = self._working_copy(key, share_name, path)
             try:
@@ -163,7 +168,9 @@ class Shares:
         """
         copies = self._copies
         copies.reject_replica(path)
-        found = [live for live in copies.at(str(path)) if live.copy.group == group and live.name == name]
+        found = [
+            live for live in copies.at(path.as_posix()) if live.copy.group == group and live.name == name
+        ]
         if not found:
             live = copies.create(group, name, path)
             live.apply(transitions.share_as, name)

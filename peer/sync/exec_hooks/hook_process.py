@@ -22,6 +22,8 @@ from trimaran.formatting import format_period, printable
 from trimaran.system import locks, processes
 from trimaran.system.child_processes import start_hook
 from trimaran.system.files import open_for_update
+from trimaran.system.ownership import make_private_folder
+from trimaran.system.paths import real_path
 from trimaran.system.processes import has_open_file
 
 COMMAND_SECONDS_MAX: Final = 3600
@@ -73,7 +75,7 @@ def check_command(command: str, folder: Path) -> None:
 
 
 def _is_inside(path: str, folder: Path) -> bool:
-    return Path(os.path.realpath(path)).is_relative_to(os.path.realpath(folder))
+    return Path(real_path(path)).is_relative_to(real_path(folder))
 
 
 def _environment(variables: Mapping[str, str], folder: Path) -> dict[str, str]:
@@ -102,7 +104,7 @@ def start(
 
     The supervisor inherits the lock on `file`, so the file stays locked after this function closes it.
     """
-    file.parent.mkdir(mode=0o700, exist_ok=True)
+    make_private_folder(file.parent)
     lock = open_for_update(file)
     try:
         locks.lock(lock)  # Only `read_state` can hold the lock now, and only briefly.

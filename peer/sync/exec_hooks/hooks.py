@@ -66,7 +66,7 @@ class Hooks:
         file = self._state_file(folder).with_suffix(".check")
         await asyncio.to_thread(hook_process.end, file)  # A killed daemon may have left one running.
         try:
-            return await self._execute(file, "", folder.check, folder, copy, version, str(path))
+            return await self._execute(file, "", folder.check, folder, copy, version, path.as_posix())
         finally:
             await finish_in_thread(hook_process.end, file)
 
@@ -87,7 +87,7 @@ class Hooks:
             "TRIMARAN_EVENT_VERSION": str(version.version),
             "TRIMARAN_EVENT_PATH": path,
             # With this, `trimaran` in the command finds this daemon.
-            "TRIMARAN_HOME": str(self._home.folder),
+            "TRIMARAN_HOME": self._home.folder.as_posix(),
         }
         try:
             process = await finish_in_thread(

@@ -45,7 +45,7 @@ class SpooledFiles:
                     async with copies.suspended(other):
                         warnings += await self._retire(live, other)
             target = await self._first_free_path(live)
-            if str(target) != copy.path:
+            if target.as_posix() != copy.path:
                 await self._renames.rename_on_disk(live, target.name, "the piped input is shared now")
             live.apply(transitions.share_as, copy.name)
             await copies.save(live)
@@ -84,9 +84,9 @@ class SpooledFiles:
         for number in count(1):
             path = live.copy.parent / numbered_name(live.copy.name, number)
             is_claimed = any(
-                not other.copy.is_removed for other in self._copies.others_within(live, str(path))
+                not other.copy.is_removed for other in self._copies.others_within(live, path.as_posix())
             )
-            if str(path) == live.copy.path or not (
+            if path.as_posix() == live.copy.path or not (
                 is_claimed or await asyncio.to_thread(os.path.lexists, path)
             ):
                 return path

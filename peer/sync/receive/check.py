@@ -24,7 +24,7 @@ from trimaran.errors import ConflictError
 from trimaran.reports import State
 from trimaran.system.entries import remove_tree
 from trimaran.system.file_systems import reflink
-from trimaran.system.files import open_regular_file
+from trimaran.system.files import file_status, open_regular_file
 from trimaran.tasks import KeyedLocks, finish_in_thread
 
 # After these errors, the same version is not tried again until the daemon restarts or the folder is added
@@ -85,10 +85,10 @@ class Checker:
 
 def _copy_file(source: Path, target: Path, require_space: Callable[[int], None], on_read: OnRead) -> None:
     """Copy a file, as a reflink if the file system supports that."""
-    with open_regular_file(str(source), follows_links=False) as file:
+    with open_regular_file(source.as_posix(), follows_links=False) as file:
         if reflink(file, target):
             return
-        require_space(os.fstat(file).st_size)
+        require_space(file_status(file).st_size)
         with target.open("wb") as output:
             while data := os.read(file, _COPY_BATCH_BYTES):
                 on_read(output.write(data))

@@ -28,6 +28,7 @@ from peer.sync import errors
 from peer.sync.planning.next_version import Tree
 from peer.sync.receive.job import UpdateJob
 from trimaran.formatting import format_count, format_user
+from trimaran.system.entries import is_link
 
 NAMED_MAX: Final = 10  # The number of paths of each kind that an error lists.
 
@@ -118,7 +119,7 @@ def _is_foreign(job: UpdateJob, manifest: Manifest, plan: Plan, rows: Mapping[st
 
 def _files_below(path: Path) -> Iterator[Path]:
     """Yield everything at or below a path, except folders."""
-    if path.is_dir() and not path.is_symlink():
+    if path.is_dir() and not is_link(path):
         for child in path.iterdir():
             if not is_housekeeping(child.name):
                 yield from _files_below(child)

@@ -41,6 +41,7 @@ from peer.sync.private_paths import private_paths_of
 from peer.sync.receive.job import UpdateJob
 from peer.sync.state.copies import WorkingCopies
 from trimaran.errors import DeniedError
+from trimaran.system.entries import is_link
 from trimaran.values import exact_pattern
 
 # Skipped paths take no space in the folder, so no quota covers them, but they stay in memory and in the home.
@@ -181,7 +182,7 @@ def _unscanned(job: UpdateJob, rows: Mapping[str, Row]) -> dict[str, PathIssue]:
 
     def has_received_marker(path: str) -> bool:
         folder = job.copy.parent / path
-        markers = () if os.path.islink(folder) else secret_folder_markers(folder)  # noqa: PTH114 - raises no PermissionError
+        markers = () if is_link(folder) else secret_folder_markers(folder)
         return any(f"{path}/{name}" in rows for name in markers)
 
     issues = job.live.local.observation.issues if job.policy is Policy.MERGE else {}
@@ -194,7 +195,7 @@ def _unscanned(job: UpdateJob, rows: Mapping[str, Row]) -> dict[str, PathIssue]:
 
 def _database_issues(job: UpdateJob, plan: Plan) -> dict[str, PathIssue]:
     """Return the paths at which a plan would move a database that is in use, or change a side file."""
-    parent, issues = str(job.copy.parent), {}
+    parent, issues = job.copy.parent.as_posix(), {}
     for step in chain(plan.drops, plan.puts):
         if displaces_open_database(parent, step, counts_idle=job.is_two_way):
             issues[step.path] = sqlite_files.IN_USE

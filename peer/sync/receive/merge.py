@@ -40,6 +40,7 @@ from peer.storage.plan import (
     make_plan,
     pair_moves,
     target_entries,
+    without_unstorable,
 )
 from peer.storage.store import Store
 from peer.storage.switch import cannot_switch
@@ -97,6 +98,8 @@ class Merger:
             )
         if not wanted:
             raise errors.nothing_selected(copy.label)
+        selected = wanted
+        wanted, unstorable = without_unstorable(selected)
         if subtrees is None:
             job.result.download.size_bytes = sum(item.size_bytes for item in wanted.values())
         folders = [path_in_share(path) for path, item in wanted.items() if item.is_folder]
@@ -109,7 +112,8 @@ class Merger:
             raise errors.folder_missing(copy)  # A merge must not bring back what the user has deleted.
         if any(_has_false_size(item, rows.get(path)) for path, item in wanted.items()):
             raise bad_manifest(job.version, ManifestError("it lists a known file with the wrong size"))
-        plan = self._guarded_plan(job, wanted, rows, on_read)
+        plan = self._guarded_plan(job, wanted, rows, unstorable, on_read)
+        plan.issues |= unstorable
         check_permission(job, manifest, plan, wanted, rows)
         # `get` warns if an update adds unsafe paths to a directory that the user may already trust.
         if job.request is not None and rows and not job.result.unsafe_paths:
@@ -124,7 +128,7 @@ class Merger:
         outside = [path for path in rows.keys() - wanted.keys() if not selector.selects(path)]
         if job.is_partial_get:
             job.result.outdated_files = sum(_is_outdated(manifest, path, rows[path]) for path in outside)
-        takes_all = not outside and _selects_all(job, manifest, wanted, subtrees)
+        takes_all = not outside and _selects_all(job, manifest, selected, subtrees)
         trusted = self._trusted_content(job, plan, rows)
         if (checked_by := self._checking_folder(job, plan, rows)) is None:
             pair_moves(plan, rows)  # A check reads the new files from the staging folder.
@@ -137,7 +141,14 @@ class Merger:
         paths = with_ancestors(sorted(base.changed_paths(manifest))) if base else ()
         return [f"{job.copy.top}/{path}" for path in paths if not manifest.has_path(path)]
 
-    def _guarded_plan(self, job: UpdateJob, wanted: Tree, rows: dict[str, Row], on_read: OnRead) -> Plan:
+    def _guarded_plan(
+        self,
+        job: UpdateJob,
+        wanted: Tree,
+        rows: dict[str, Row],
+        unstorable: dict[str, PathIssue],
+        on_read: OnRead,
+    ) -> Plan:
         """Follow moves, and make a plan without the paths that the guards reject.
 
         Following moves renames files and commits their rows, and changes `rows` in place to match.
@@ -148,7 +159,7 @@ class Merger:
         with entries.Tree(copy.parent) as tree:
             reads_all = job.request is not None and not job.outdated_plans
             look = DiskInspector(tree, copy, rows, store, on_read, reads_all=reads_all)
-            blocked = guards.skipped_paths(job, wanted, rows)
+            blocked = guards.skipped_paths(job, wanted, rows) | unstorable
             awaiting_move = self._follow_moves(job, rows, wanted, blocked)
             blocked |= awaiting_move
             if job.is_two_way:
@@ -232,7 +243,7 @@ class Merger:
 
         def is_protected(path: str) -> bool:
             if not included.selects(path) or any(
-                may_overlap(str(copy.parent / path), other) for other in nested
+                may_overlap((copy.parent / path).as_posix(), other) for other in nested
             ):
                 return True
             is_unsafe = first_unsafe_new_path(Path(copy.path), [path_in_share(path)]) or is_rule_file(path)

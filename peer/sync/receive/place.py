@@ -77,7 +77,7 @@ class Placer:
             job.live.claimed_bytes = 0
             claims = {
                 other.copy.staging_path: other.claimed_bytes
-                for other in self._copies.within(str(copy.parent))
+                for other in self._copies.within(copy.parent.as_posix())
                 if other is not job.live and (other.claimed_bytes or other.copy.staging)
                 if (other.copy.group, other.copy.parent) == (copy.group, copy.parent)
             }
@@ -236,7 +236,9 @@ class Placer:
         await self.claim_quota(job, Plan())
         if live.local.observation.modified or live.synced_folder is not None:
             await self._scanner.scan(live, changed_paths, may_hash=False)
-        failed = {path: issue for path, issue in work.issues.items() if issue.code not in _PERSISTENT_ISSUES}
+        # A retry cannot store a name, but whoever has asked for a download must learn that it is incomplete.
+        accepted = _PERSISTENT_ISSUES if job.request else _PERSISTENT_ISSUES | {"unstorable"}
+        failed = {path: issue for path, issue in work.issues.items() if issue.code not in accepted}
         skipped_count = len(work.issues | outcome.issues)  # The record may lack some of the outcome's paths.
         finish = self._finish_sync if job.request is None else self._finish_get
         await finish(job, work, failed, skipped_count)
@@ -269,7 +271,7 @@ class Placer:
         else:
             await self._copies.discard_download(live)
         if failed:
-            sqlite_files.raise_if_waiting(work.issues)
+            sqlite_files.raise_if_waiting(failed)
             path, issue = next(iter(failed.items()))
             total = f" ({skipped_count} paths are not synced)" if skipped_count > 1 else ""
             raise ConflictError(f"{path}: {issue.message}{total}", code=issue.code)

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import errno
-import os
 import time
 from contextlib import suppress
 from dataclasses import dataclass
@@ -36,6 +35,7 @@ from peer.sync.state import metadata, transitions
 from peer.sync.state.copies import WorkingCopies
 from peer.sync.state.live_copy import LiveCopy
 from trimaran.errors import ConflictError, TrimaranError
+from trimaran.system.entries import link_status
 from trimaran.system.file_systems import file_system_id
 
 # The errors which suggest that a disk was unmounted or disconnected.
@@ -147,7 +147,7 @@ class Receiver:
         live.replay_journal()
         inode = None
         with suppress(FileNotFoundError):
-            inode = Signature.from_stat(os.lstat(live.copy.path)).inode
+            inode = Signature.from_stat(link_status(live.copy.path)).inode
         live.commit(None, transitions.finish_switch, inode)
 
     async def _require_folder(self, job: UpdateJob) -> None:

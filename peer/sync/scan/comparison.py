@@ -49,7 +49,7 @@ from peer.sync.state.local_state import Change, Observation
 from peer.sync.state.metadata import is_disk_unavailable
 from trimaran.chunks import HASH_BYTES
 from trimaran.errors import TrimaranError
-from trimaran.system.entries import Tree
+from trimaran.system.entries import Tree, is_link, link_status, path_status
 
 _OTHER_SPELLING: Final = PathIssue(
     "other-spelling",
@@ -130,7 +130,7 @@ class Comparison:
         signature, ctime_ns, status = row.signature, row.ctime_ns, FileStatus.MISSING
         on_disk = None
         with suppress(OSError):
-            on_disk = os.stat(location)  # noqa: PTH116 - faster
+            on_disk = path_status(location)
             signature, ctime_ns = Signature.from_stat(on_disk), on_disk.st_ctime_ns
             status = FileStatus.CHANGED
         looks_same = signature == row.signature and row.matches_ctime(ctime_ns) and path not in self.suspect
@@ -204,7 +204,7 @@ class Comparison:
         except TrimaranError as error:
             found.issues[copy.top] = PathIssue(error.code, error.message)
             return
-        if str(scanned.path) != copy.path:
+        if scanned.path.as_posix() != copy.path:
             found.issues[copy.top] = PathIssue("not-shareable", f"it has become a link to {scanned.path}")
             return
         if scanned.kind == "file" and folder.receives:
@@ -322,7 +322,7 @@ def files_as_recorded(copy: WorkingCopy, index: Index, paths: Iterable[str]) -> 
         ):
             continue
         try:
-            status = os.lstat(f"{parent}/{path}")
+            status = link_status(f"{parent}/{path}")
         except OSError:
             continue
         if ScannedFile.from_stat(status) == ScannedFile(row.signature, row.ctime_ns, row.executable):
@@ -332,7 +332,7 @@ def files_as_recorded(copy: WorkingCopy, index: Index, paths: Iterable[str]) -> 
 def is_behind_link(copy: WorkingCopy, path: str) -> bool:
     """Whether a path, or a directory between it and the working copy's root, is a symlink."""
     parent = parent_of(copy.path)
-    return any(os.path.islink(f"{parent}/{part}") for part in with_ancestors([path]) if "/" in part)  # noqa: PTH114 - faster
+    return any(is_link(f"{parent}/{part}") for part in with_ancestors([path]) if "/" in part)
 
 
 def _is_folder(change: Change, row: Row | None) -> bool:

@@ -26,6 +26,7 @@ from peer.storage.ignores import is_rule_file
 from peer.storage.index import Index, Row
 from peer.storage.store import Store
 from peer.storage.threads import Author, FileThreads, OnRead
+from peer.storage.tree_walk import LOCKED
 from peer.storage.updates.inspection import unchanged_entries
 from peer.supervision.supervisor import Supervisor
 from peer.sync.change_log import log_unpublishable
@@ -41,6 +42,7 @@ from trimaran.tasks import AsyncCallback, assert_on_event_loop, finish_in_thread
 PAUSE_SECONDS_MAX: Final = 3600.0
 COPIES_PER_JOB: Final = 100  # Handing a job to a thread costs more than scanning a small working copy.
 PATHS_MAX: Final = 2_000  # With more changed paths, one full scan is cheaper.
+LOCKED_RETRY_FACTOR: Final = 3  # A locked file is tried again after this many times `settle_seconds`.
 SCHEDULED_PAUSE_SECONDS_MAX: Final = 10.0  # The longest pause after a scheduled scan.
 # A scan waits at most this long for the watcher, which a hung disk can delay.
 WATCHER_WAIT_SECONDS: Final = 1.0
@@ -257,6 +259,9 @@ class Scanner:
                 live.apply(transitions.keep_holding, found.held)
             if local.disk.busy:
                 self.schedule(live, (), local.next_check_at(now, settle_seconds) - now)
+            # Closing a file causes no event on Windows.
+            if locked := [path for path, issue in found.issues.items() if issue == LOCKED]:
+                self.schedule(live, locked, LOCKED_RETRY_FACTOR * settle_seconds)
         else:  # Only changes that will be published have to settle.
             local.record(found, now, settle_seconds=0.0, busy_timeout_seconds=math.inf)
         self._copies.mark_dirty(live)

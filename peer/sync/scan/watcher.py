@@ -172,7 +172,7 @@ class Watcher:
         for folder in roots:  # Earlier changes have caused no event.
             self._scan_in_background(self._catch_up_soon, folder)
         try:
-            async for events in awatch(
+            async for reported in awatch(
                 *directories,
                 watch_filter=None,
                 recursive=is_recursive,
@@ -182,6 +182,7 @@ class Watcher:
                 ignore_permission_denied=True,
                 stop_event=stop,
             ):
+                events = {(change, path.replace(os.sep, "/")) for change, path in reported}
                 # A watch ends with its directory, and a new directory at that path may get the same inode.
                 if any((Change.deleted, path) in events for path in directories):
                     self._roots = None
@@ -270,6 +271,6 @@ def _find_root(folder: FolderConfig) -> _Root | None:
     try:
         # Editors save a file by replacing it, which only its parent directory reports.
         root = path if path.is_dir() else path.parent
-        return _Root(str(root), root == path, root.stat().st_ino, reports_all_changes(root))
+        return _Root(root.as_posix(), root == path, root.stat().st_ino, reports_all_changes(root))
     except OSError:
         return None

@@ -208,7 +208,7 @@ class WorkingCopies:
             user=user,
             group=group,
             name=name,
-            path=str(path),
+            path=path.as_posix(),
             share_id=head.share_id if head else 0,
             era=self._agent.views.get(group).era if head else 0,
         )
@@ -388,7 +388,7 @@ class WorkingCopies:
 
         await self._downloads.close_staging(path, syncs=False)
         await live.in_thread(delete)
-        self._store.stagings.pop(str(path), None)
+        self._store.stagings.pop(path.as_posix(), None)
         live.apply(transitions.end_download)
         live.has_open_staging = False
         await (self.save(live) if keeps_copy else self.save_or_forget(live))

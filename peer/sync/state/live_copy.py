@@ -212,7 +212,7 @@ class LiveCopy:
     def is_nested_in(self, folder: FolderConfig) -> bool:
         """Whether this is an entry of a group folder that its own synced folder now updates."""
         own = self.own_folder
-        is_entry = folder.is_group_folder and str(self.copy.parent) == folder.path
+        is_entry = folder.is_group_folder and self.copy.parent.as_posix() == folder.path
         return is_entry and own is not None and own.receives and own.group == folder.group
 
     @property

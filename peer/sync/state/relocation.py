@@ -27,7 +27,7 @@ from peer.storage.updates.file_modes import stores_executable_bit
 from peer.sync.state import transitions
 from peer.sync.state.live_copy import LiveCopy
 from trimaran.system.durable_files import write_durably
-from trimaran.system.entries import remove_tree
+from trimaran.system.entries import is_link, link_status, remove_tree
 
 
 def marker_path(copy: WorkingCopy, folder: FolderConfig) -> Path:
@@ -106,8 +106,8 @@ def is_same_folder(index: Index, copies: Iterable[WorkingCopy], folder: FolderCo
 
 def is_exact_copy(original: Path, copy: Path) -> bool:
     """Whether two trees have the same names and file contents, apart from internal files. Raises `OSError`."""
-    if original.is_symlink() or copy.is_symlink():
-        return original.is_symlink() and copy.is_symlink() and original.readlink() == copy.readlink()
+    if is_link(original) or is_link(copy):
+        return is_link(original) and is_link(copy) and original.readlink() == copy.readlink()
     if not (original.is_dir() and copy.is_dir()):
         return original.exists() and copy.exists() and filecmp.cmp(original, copy, shallow=False)
     names = {entry.name for entry in (*original.iterdir(), *copy.iterdir())}
@@ -117,7 +117,7 @@ def is_exact_copy(original: Path, copy: Path) -> bool:
 def move_records(store: Store, old: WorkingCopy, new: WorkingCopy) -> None:
     """Save a working copy under its new path. Raises `OSError`."""
     if old.staging and old.staging_path != new.staging_path:
-        store.stagings.pop(str(old.staging_path), None)
+        store.stagings.pop(old.staging_path.as_posix(), None)
         remove_tree(old.staging_path)  # It has moved with the folder, or is downloaded again.
     store.database.put_copy(new)
     store.index.move(new, old.top)
@@ -127,7 +127,7 @@ def _differing_paths(index: Index, copy: WorkingCopy) -> Iterator[str]:
     """Yield the paths of the rows whose entries are missing, or have another size, modification time or mode."""
     for path, row in index.iter_rows(copy):
         with suppress(OSError):
-            status = Path(copy.path, path_in_share(path)).lstat()
+            status = link_status(Path(copy.path, path_in_share(path)))
             has_signature = replace(Signature.from_stat(status), inode=row.signature.inode) == row.signature
             has_mode = not row.is_file or bool(status.st_mode & stat.S_IXUSR) == row.executable
             if row.is_folder and stat.S_ISDIR(status.st_mode):

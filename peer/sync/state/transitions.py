@@ -130,7 +130,9 @@ def rename(copy: WorkingCopy, name: str) -> WorkingCopy:
     paths in `held`, `unscanned` and `leftovers` to rewrite. The other fields whose paths start with `top` are `issues`,
     `outstanding` and `hook_output`, which both functions reset.
     """
-    renamed = replace(retry_skipped_paths(copy), path=str(copy.parent / name), hook_output=frozenset())
+    renamed = replace(
+        retry_skipped_paths(copy), path=(copy.parent / name).as_posix(), hook_output=frozenset()
+    )
     return recheck(renamed) if copy.selection.has_name or not copy.is_complete else renamed
 
 
@@ -354,7 +356,9 @@ def finish_hook(copy: WorkingCopy, mark: str, output: frozenset[str]) -> Working
 
 
 def begin_download(copy: WorkingCopy, file_system: str) -> WorkingCopy:
-    return replace(copy, staging=StagingRecord(str(copy.staging_path.relative_to(copy.parent)), file_system))
+    return replace(
+        copy, staging=StagingRecord(copy.staging_path.relative_to(copy.parent).as_posix(), file_system)
+    )
 
 
 def note_progress(copy: WorkingCopy, done_bytes: int) -> WorkingCopy:

@@ -35,6 +35,7 @@ from peer.sync.status.transfers import known_state
 from peer.tracker.agent import TrackerAgent
 from trimaran.hints import command_line
 from trimaran.reports import OPTION_FLAGS, Conflict, SkippedShare, SyncFolder, SyncState
+from trimaran.system.paths import real_path
 from trimaran.tasks import TaskSet
 
 PATHS_MAX: Final = 100  # The maximum number of unpublished or missing paths in the report of a folder.
@@ -146,7 +147,9 @@ class FolderReports:
                 report.conflicts.extend(self._conflicts(live, folder))
                 disk = live.local.disk
                 changed = (*disk.changes, *disk.busy, *disk.added) if not folder.undoes_local_changes else ()
-                report.unpublished.extend(str(live.copy.parent / path) for path in islice(changed, PATHS_MAX))
+                report.unpublished.extend(
+                    (live.copy.parent / path).as_posix() for path in islice(changed, PATHS_MAX)
+                )
                 # Until the driver starts, a thread may still be preparing the staging folder.
                 if live.download and live.download.driver and live.download.staging:
                     unfinished = live.download.staging.unfinished_paths()[:PATHS_MAX]
@@ -251,8 +254,8 @@ class FolderReports:
         selector = Selector(folder.selection)
         for entry in entries:
             is_hidden = is_housekeeping(entry.name) or selector.excludes(entry.name)
-            if is_utf8(entry.name) and not is_hidden and not self._copies.at(str(entry)):
-                yield str(entry)
+            if is_utf8(entry.name) and not is_hidden and not self._copies.at(entry.as_posix()):
+                yield entry.as_posix()
 
     def _is_mirrored(self, live: LiveCopy) -> bool:
         """Whether local changes to a working copy are reverted, so that its conflicts cannot be resolved here."""
@@ -299,7 +302,7 @@ def saved_folder_reports(database: StateDatabase, user: str, reason: str) -> lis
     reports = []
     for folder in database.folders(user):
         paths = (
-            copy.path if folder.is_single_share else str(copy.parent)
+            copy.path if folder.is_single_share else copy.parent.as_posix()
             for copy in copies
             if copy.group == folder.group
         )
@@ -336,20 +339,20 @@ def _top_level_conflicts(folder: FolderConfig, entries: list[Path]) -> Iterator[
 
 
 def _skipped_path(path: Path, issue: PathIssue) -> Conflict:
-    return Conflict(path=str(path), reason=issue.message, code=issue.code)
+    return Conflict(path=path.as_posix(), reason=issue.message, code=issue.code)
 
 
 def _conflict_copy(path: Path, original: str) -> Conflict:
     return Conflict(
-        path=str(path),
+        path=path.as_posix(),
         reason=f"a conflicting version of {base_name(original)}; merge it, and delete this copy",
-        original=str(path.with_name(base_name(original))),
+        original=path.with_name(base_name(original)).as_posix(),
     )
 
 
 def _unavailable_reason(folder: FolderConfig) -> str:
     """Return why a folder is not where it is expected, or "". Blocks."""
-    if folder.link and (target := os.path.realpath(folder.link)) != folder.path:
+    if folder.link and (target := real_path(folder.link)) != folder.path:
         retry = command_line("sync add", folder.target)
         return (
             f"{folder.link} now leads to {target}, which is not published yet; if this lasts, run `{retry}`"

@@ -35,7 +35,7 @@ _REASONS: Final = dict.fromkeys(_CONNECTION_FAILURES, NO_SOURCE) | {
     "directory-missing": UNAVAILABLE_FOLDER,
     "disk-trouble": "its disk has an error",
     "excluded": "it is excluded there",
-    "in-use": "a database is in use there",
+    "in-use": "a file is in use there",
     "local-changes": "it has local changes",
     "mass-deletion": "a question about deleted files needs an answer there",
     "name-clash": "its disk cannot tell two names apart",

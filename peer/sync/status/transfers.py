@@ -48,7 +48,7 @@ class TransferReports:
         row.
         """
         rows = [
-            _download_row(download, str(download.staging_path))
+            _download_row(download, download.staging_path.as_posix())
             for download in self._downloads.active
             if download.account == "replica"
         ]

@@ -13,7 +13,7 @@ from pathlib import Path
 
 from cluster.api import types as t
 from peer.home.records import FolderConfig, GroupKey
-from peer.paths import METADATA_FOLDER
+from peer.paths import METADATA_FOLDER, storable_name
 from peer.sync.scan.scanner import Scanner
 from peer.sync.state import transitions
 from peer.sync.state.copies import WorkingCopies
@@ -71,7 +71,8 @@ class TopLevel:
                 self._scanner.schedule(live, [live.copy.top])
         elif view.is_loaded:
             for head in heads:
-                path = f"{folder.path.rstrip('/')}/{head.name}"
+                # Nothing is written under a substitute, but the working copy reports why the share is missing.
+                path = f"{folder.path.rstrip('/')}/{storable_name(head.name)}"
                 if not has_member((*copies.for_share(folder.group, head.share_id), *copies.at(path))):
                     copies.create(folder.group, head.name, Path(path), head)
 

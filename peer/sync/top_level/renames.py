@@ -87,15 +87,16 @@ class Renames:
 
         Raises `FileExistsError` if the new name is taken, and also other `OSError` and `TrimaranError`.
         """
+        errors.require_file_name(name)
         copy, copies = live.copy, self._copies
         if (folder := live.synced_folder) is not None:
-            copies.reject_two_way_folder(str(copy.parent / name))
+            copies.reject_two_way_folder((copy.parent / name).as_posix())
             if await asyncio.to_thread(is_disk_unavailable, copy, folder):
                 raise errors.folder_missing(copy)
         # A rename would also move the files of the other working copies at or below this path.
         if copies.others_within(live):
             raise FileExistsError
-        if (other := await copies.vacate(copies.within(str(copy.parent / name)))) is not None:
+        if (other := await copies.vacate(copies.within((copy.parent / name).as_posix()))) is not None:
             is_leaving = other.copy.is_removed or other.copy.top != other.name
             raise errors.name_in_use(copy) if is_leaving else FileExistsError
 
@@ -122,7 +123,7 @@ class Renames:
         Only the record changes if its path no longer exists, or if it has no rows.
         """
         copy, old_top = live.copy, live.copy.top
-        folder, new_path = live.synced_folder, str(copy.parent / name)
+        folder, new_path = live.synced_folder, (copy.parent / name).as_posix()
 
         def rename() -> None:
             reject_homes(self._store.home.folder, Path(new_path))
