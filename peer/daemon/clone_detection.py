@@ -40,6 +40,7 @@ from state_machine.schema.names import is_key_user
 from trimaran.errors import TrimaranError
 from trimaran.home import SIGN_IN_FILE
 from trimaran.system.durable_files import write_durably
+from trimaran.system.ownership import make_private_folder
 from trimaran.tasks import cancel_and_wait
 
 log = logging.getLogger("trimaran.peer")
@@ -140,5 +141,5 @@ class CloneDetector:
 
 def _next_key(folder: Path) -> EllipticCurvePrivateKey:
     """Create the staged key, or reuse that of an interrupted attempt so that only one device is registered."""
-    folder.mkdir(mode=0o700, exist_ok=True)
+    make_private_folder(folder)
     return certificates.load_or_make_key(folder / KEY_FILE)

@@ -10,6 +10,7 @@ import contextlib
 import os
 import socket
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -48,6 +49,7 @@ from trimaran.tasks import TaskSet, cancel_and_wait
 UNSENT_BYTES_MAX: Final = 1 << 20  # Progress events are dropped while a client has this much unread.
 DATA_BYTES_MAX: Final = 1 << 20  # Per `Data` message. This bounds the memory that a slow client costs.
 BACKLOG: Final = 1024
+AUTHENTICATION_SECONDS_MAX: Final = 10.0
 RESPONSE_SECONDS_MAX: Final = 0.2  # How long a stopping server waits for running calls.
 
 
@@ -77,12 +79,14 @@ class ControlServer:
         try:
             self._is_stopped = False
             self._listening = (
-                await asyncio.start_server(self._serve, sock=listener, backlog=BACKLOG),
+                await asyncio.start_server(
+                    partial(self._serve, listener), sock=listener.socket, backlog=BACKLOG
+                ),
                 path,
                 path.stat(),
             )
         except BaseException:
-            listener.close()
+            listener.socket.close()
             raise
 
     def stop_accepting(self) -> None:
@@ -103,9 +107,11 @@ class ControlServer:
             await asyncio.wait(self.calls, timeout=RESPONSE_SECONDS_MAX)
         await cancel_and_wait(*self.calls)
 
-    async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def _serve(
+        self, listener: control_socket.Listener, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+    ) -> None:
         with contextlib.closing(writer):
-            call = await _read_call(reader)
+            call = await _read_call(reader) if await _is_own_user(listener, reader, writer) else None
             if call is None or self._is_stopped:  # A call after the stop would restart the engine.
                 return
             if call.method == EXIT:
@@ -197,6 +203,15 @@ class ControlServer:
                 raise
         with contextlib.suppress(ConnectionError):
             await writer.drain()
+
+
+async def _is_own_user(
+    listener: control_socket.Listener, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+) -> bool:
+    with contextlib.suppress(OSError, asyncio.IncompleteReadError):
+        async with asyncio.timeout(AUTHENTICATION_SECONDS_MAX):
+            return await listener.authenticate(reader.readexactly, writer.write)
+    return False
 
 
 async def _read_call(reader: asyncio.StreamReader) -> Call | None:

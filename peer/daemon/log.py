@@ -23,6 +23,7 @@ from trimaran.home import DAEMON_LOG
 from trimaran.safe_logs import SafeFormatter
 from trimaran.settings import HomeOptions
 from trimaran.system.files import set_mode
+from trimaran.system.ownership import make_private_folder
 
 FILE_BYTES_MAX = 4 << 20
 OLDER_FILES_MAX = 1
@@ -39,6 +40,11 @@ class _PrivateFileHandler(logging.handlers.RotatingFileHandler):
         stream = super()._open()
         set_mode(stream.fileno(), 0o600)
         return stream
+
+    def doRollover(self) -> None:
+        # On Windows, the file cannot be renamed while another program reads it. It then grows, and loses no record.
+        with suppress(PermissionError):
+            super().doRollover()
 
 
 class _RoutineLimit(logging.Filter):
@@ -129,7 +135,7 @@ def log_to_home(home: Path) -> None:
     """Send this process's warnings and errors to the home's log, which is created on the first write."""
     handler: logging.Handler
     try:
-        home.mkdir(mode=0o700, parents=True, exist_ok=True)
+        make_private_folder(home, parents=True)
         handler = _PrivateFileHandler(
             home / DAEMON_LOG,
             maxBytes=FILE_BYTES_MAX,

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import html
 import importlib
+import logging
 import os
 import time
 from collections.abc import Iterator, Mapping
@@ -222,21 +223,33 @@ class Notifications:
             # Most daemons never notify, so they do not load the library.
             library = await asyncio.to_thread(importlib.import_module, "desktop_notifier")
             icon = library.Icon(path=Path(__file__).parents[1] / "web/static/icon.svg")
-            self._notifier = library.DesktopNotifier(app_name="Trimaran", app_icon=icon)
+            try:
+                self._notifier = library.DesktopNotifier(app_name="Trimaran", app_icon=icon)
+            except (
+                ImportError,
+                OSError,
+                RuntimeError,
+            ) as error:  # Windows Server Core has none, for example.
+                logging.getLogger("trimaran.peer").info("this desktop has no notifications: %s", error)
+                return False
         lines = [printable(notice.text) for notice in notices[:LINES_MAX]]
         if len(notices) > LINES_MAX:
             lines.append(f"And {len(notices) - LINES_MAX} more.")
         message = "\n".join(lines)
         if desktop.notifications_have_markup():  # Other users choose the names.
             message = html.escape(message, quote=False)
-        dispatched = asyncio.Event()
+        dispatched, loop = asyncio.Event(), asyncio.get_running_loop()
+
+        def open_first() -> None:
+            self._tasks.start(self._open(notices[0].route))
+
         with suppress(TimeoutError):
             async with asyncio.timeout(REQUEST_SECONDS_MAX):
                 await self._notifier.send(
                     "Trimaran needs your attention",
                     message,
                     on_dispatched=dispatched.set,
-                    on_clicked=lambda: self._tasks.start(self._open(notices[0].route)),
+                    on_clicked=lambda: loop.call_soon_threadsafe(open_first),  # Windows calls it in a thread.
                 )
         return dispatched.is_set()
 

@@ -73,6 +73,6 @@ async def _run_daemons(options: HomeOptions, task: asyncio.Task[object]) -> None
 
 def _report(outcome: Result | Failure) -> None:
     """Send the outcome of the start to the client, and close the pipe. Later reports go to /dev/null."""
-    with suppress(BrokenPipeError):  # The client has been killed.
+    with suppress(OSError):  # The client has been killed.
         os.write(1, msgspec.json.encode(outcome))
     processes.discard_output(1)
