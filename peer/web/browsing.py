@@ -11,7 +11,6 @@ daemon's OS user can read.
 from __future__ import annotations
 
 import itertools
-import os
 from contextlib import suppress
 from pathlib import Path
 from typing import Annotated, Final
@@ -23,6 +22,8 @@ from peer.rpc.host import Count, Host
 from peer.rpc.shares import browse, versions, working_copies
 from trimaran.errors import NotFoundError
 from trimaran.reports import Difference, Entry, Kind, SortKey
+from trimaran.system import paths as system_paths
+from trimaran.system.entries import scan_folder
 
 WAIT_SECONDS_MAX: Final = 5.0  # The wait for a manifest is short, because the user sees an empty list.
 LISTED_MAX: Final = 500  # Entries per response.
@@ -76,7 +77,9 @@ def list_local(path: str, search: str, with_files: bool) -> object:
     home, search = Path.home(), search.casefold()
     folder, found = home / path, []
     try:
-        with os.scandir(folder) as names:
+        if problem := system_paths.location_problem(folder):
+            raise ValueError(problem)
+        with scan_folder(folder) as names:
             scanned = list(itertools.islice(names, READ_MAX))
     except (OSError, ValueError) as error:
         reason = error.strerror if isinstance(error, OSError) else error
@@ -86,7 +89,7 @@ def list_local(path: str, search: str, with_files: bool) -> object:
             hint="Choose another folder.",
         ) from error
     for entry in scanned:
-        if entry.name.startswith(".") or not is_utf8(entry.name) or search not in entry.name.casefold():
+        if system_paths.is_hidden(entry) or not is_utf8(entry.name) or search not in entry.name.casefold():
             continue
         with suppress(OSError):
             if entry.is_dir():
@@ -94,9 +97,12 @@ def list_local(path: str, search: str, with_files: bool) -> object:
             elif with_files and entry.is_file():
                 found.append(LocalEntry(entry.name, entry.path, "file"))
     found.sort(key=lambda entry: (entry.kind != "folder", entry.name.casefold()))
+    found += [LocalEntry(root.drive, root.as_posix(), "folder") for root in system_paths.other_roots(folder)]
     above = [*reversed(folder.parents), folder]
     return {
-        "above": [LocalEntry(path.name or "This device", str(path), "folder") for path in above],
+        "above": [
+            LocalEntry(path.name or path.drive or "This device", path.as_posix(), "folder") for path in above
+        ],
         "entries": found[:LISTED_MAX],
         "is_cut": len(found) > LISTED_MAX or len(scanned) == READ_MAX,
         "has_home": home.is_relative_to(folder),  # The picker does not let the user select such a folder.

@@ -14,9 +14,11 @@ from typing import Final
 
 from msgspec import Struct
 
+from peer.paths import storable_name
 from trimaran.errors import NotFoundError
 from trimaran.system import desktop
 from trimaran.system.child_processes import ChildOptions, child_options
+from trimaran.system.entries import is_link
 
 COMMAND_SECONDS_MAX: Final = 5
 
@@ -30,7 +32,12 @@ def is_below(folder: Path, path: str) -> bool:
     """Return whether the relative `path` exists in `folder`, without symbolic links or `..`. Blocks."""
     for part in path.split("/"):
         folder /= part
-        if part in ("", ".", "..") or os.path.islink(folder) or not os.path.lexists(folder):  # noqa: PTH114 - never raises
+        if (
+            part in ("", ".", "..")
+            or part != storable_name(part)
+            or is_link(folder)
+            or not os.path.lexists(folder)
+        ):
             return False
     return True
 
@@ -45,7 +52,7 @@ def reveal(folder: Path, path: str) -> Shown:
     options = child_options(desktop.session_variables())
     commands = desktop.reveal_commands(folder, folder / path, COMMAND_SECONDS_MAX - 1)
     is_shown = desktop.has_screen(options["env"]) and any(_succeeds(command, options) for command in commands)
-    return Shown(str(folder / path), is_shown)
+    return Shown((folder / path).as_posix(), is_shown)
 
 
 def open_url(url: str) -> None:

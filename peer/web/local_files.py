@@ -72,12 +72,12 @@ class LocalFiles:
         require_valid_name(name)
         parent = await asyncio.to_thread(spooling.group_folder, self._host.options.home_folder, group)
         path = await check_directory(parent / name)
-        (await self._host.engine()).sync.copies.reject_checked_mirror(str(path))
+        (await self._host.engine()).sync.copies.reject_checked_mirror(path.as_posix())
         if await asyncio.to_thread(lambda: path.is_file() or any(path.glob("*"))):
             message = f"{path} exists already. Nothing was changed."
             raise ConflictError(message, code="target-exists", hint="Choose another name.")
         await asyncio.to_thread(path.mkdir, exist_ok=True)
-        return str(path)
+        return path.as_posix()
 
     async def create_subfolder(self, group: str, name: str, path: str, *, exist_ok: bool) -> None:
         live = await folder_edits.publishing_copy(self._host, group, name)

@@ -153,10 +153,10 @@ class WebUiServer:
         else:
             home = self._host.options.home_folder
             directory = await check_directory(await asyncio.to_thread(group_folder, home, group))
-            (await self._host.engine()).sync.copies.reject_checked_mirror(str(directory / name))
+            (await self._host.engine()).sync.copies.reject_checked_mirror((directory / name).as_posix())
             path = await save_copy(home, group, name, size_bytes, content)
-            self._actions.copies.add(str(path))
-        return json_response({"result": {"path": str(path)}})
+            self._actions.copies.add(path.as_posix())
+        return json_response({"result": {"path": path.as_posix()}})
 
     async def _send_events(self, request: web.Request) -> web.StreamResponse:
         """Stream the documents to one tab. The first tab starts the readers, and the last one stops them."""

@@ -21,11 +21,16 @@ from typing import Final
 from peer.paths import canonical_name
 from peer.storage.unsafe_paths import first_unsafe_path
 from trimaran.errors import DeniedError
+from trimaran.system import paths as system_paths
+from trimaran.system.entries import is_link
 from trimaran.system.ownership import resolve_trusted_links
+from trimaran.system.paths import real_path
 
 # These directories in the user's home directory hold programs or their settings, although they are not hidden.
 _PROGRAM_DIRECTORIES: Final = ("Applications", "bin", "lib", "Library", "public_html", "sbin", "snap")
-# Top-level directories of Linux and macOS, including those with the home directories of other users.
+# Windows has its autostart directory in AppData, also on a mounted disk.
+_APP_DATA: Final = "appdata"
+# Top-level directories of Linux, macOS and Windows, including those with the home directories of other users.
 _SYSTEM_DIRECTORIES: Final = frozenset(
     {
         "bin",
@@ -44,6 +49,7 @@ _SYSTEM_DIRECTORIES: Final = frozenset(
         "run",
     }
     | {"sbin", "snap", "sys", "usr", "var", "applications", "library", "private", "system", "users"}
+    | {"$recycle.bin", "program files", "program files (x86)", "programdata", "windows"}
 )
 _REMOVABLE_MEDIA: Final = Path("/run/media")
 
@@ -53,6 +59,8 @@ async def check_directory(directory: str | Path) -> Path:
 
     The directory need not exist. Raises DeniedError with the code `unsafe-location`.
     """
+    if reason := system_paths.location_problem(Path(directory)):
+        raise _rejection(directory, reason)
     try:
         resolved = await asyncio.to_thread(resolve_trusted_links, Path(directory))
     except (OSError, RuntimeError, ValueError):
@@ -89,10 +97,9 @@ def _why_unsafe(resolved: Path) -> str | None:
             names = path.relative_to(root).parts
             break
     else:
-        if names[0] in _SYSTEM_DIRECTORIES:
+        if not names or names[0] in _SYSTEM_DIRECTORIES:
             return "it is a system directory"
-    # A mounted Windows disk has its autostart directory in AppData.
-    if any(name == "appdata" or first_unsafe_path(name) for name in names):
+    if any(name == _APP_DATA or first_unsafe_path(name) for name in names):
         return "it is hidden, or other programs read their settings from there"
     return None
 
@@ -101,17 +108,19 @@ def _program_directories() -> list[Path]:
     """Return the directories from which programs are known to load code or settings. Blocks."""
     directories = [Path("~", name) for name in _PROGRAM_DIRECTORIES]
     directories.append(Path(sys.prefix))
-    directories += [Path(entry) for entry in os.get_exec_path() if entry.startswith("/")]
+    directories += [Path(entry) for entry in os.get_exec_path() if Path(entry).is_absolute()]
+    directories += system_paths.program_directories()
     # Dotfile managers link `~/.config` and the like to directories that are not hidden.
     with suppress(OSError, RuntimeError):
-        directories += [entry for entry in Path.home().glob(".*") if entry.is_symlink()]
+        directories += [entry for entry in Path.home().glob(".*") if is_link(entry)]
     return directories
 
 
 def _canonical(path: Path) -> Path:
     """Resolve symbolic links, and normalize the names so that case-insensitive file systems compare correctly."""
-    resolved = os.path.realpath(os.path.expanduser(path))  # noqa: PTH111 - tolerates a missing home directory
-    return Path(*map(canonical_name, Path(resolved).parts))
+    resolved = real_path(os.path.expanduser(path))  # noqa: PTH111 - tolerates a missing home directory
+    anchor, *names = Path(resolved).parts
+    return Path(anchor, *map(canonical_name, names))
 
 
 def _rejection(path: str | Path, reason: str) -> DeniedError:
