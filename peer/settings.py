@@ -147,5 +147,5 @@ def peer_addresses(text: str) -> tuple[str, ...]:
 
 def notifications_enabled(options: HomeOptions) -> bool:
     """Read the setting `notifications`, which the primary home has for all its clusters. Blocks. Raises `UsageError`."""
-    primary = HomeOptions(home=str(primary_home(options.home_folder)), overrides=options.overrides)
+    primary = HomeOptions(home=primary_home(options.home_folder).as_posix(), overrides=options.overrides)
     return bool(primary.entries()["notifications"].parse())

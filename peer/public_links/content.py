@@ -30,6 +30,7 @@ from peer.storage.threads import OnRead
 from trimaran.chunks import SMALL_BYTES_MAX, ChunkList, ChunkListError, buffer_for, hash_chunk_list
 from trimaran.system.durable_files import sync_folder
 from trimaran.system.entries import remove_tree
+from trimaran.system.ownership import make_private_folder
 
 BLOCK_BYTES: Final = 4 << 20
 CACHED_BYTES: Final = 16 << 20  # For the manifests, and again for the chunk lists.
@@ -74,7 +75,7 @@ class LinkedContent:
         ):
             return False
         partial = self._folder / f"{key}{_PARTIAL_SUFFIX}"
-        self._folder.mkdir(mode=0o700, exist_ok=True)
+        make_private_folder(self._folder)
         remove_tree(partial)
         try:
             (partial / "manifest").mkdir(parents=True)

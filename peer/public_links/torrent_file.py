@@ -51,7 +51,7 @@ async def write_torrent(
         link, manifest, await _hash_pieces(links, file_threads, link, group, manifest, on_progress)
     )
     await asyncio.to_thread(write_durably, path, _torrent(link, info, links.url), mode=0o600)
-    link.torrent = str(path)
+    link.torrent = path.as_posix()
     link.info_hash = hashlib.sha1(bencode(info)).hexdigest()  # noqa: S324 - BEP 3 requires SHA-1
     await links.save("No link was created.")
 

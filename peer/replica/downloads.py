@@ -311,7 +311,7 @@ class ReplicaDownloads:
             problem = Problem("unexpected", f"unexpected error: {error!r}")
         finally:
             # The version may be withdrawn later, so its staged files are reused only while its job runs.
-            self._store.stagings.pop(str(job.staging_path), None)
+            self._store.stagings.pop(job.staging_path.as_posix(), None)
         failures = self.failures.setdefault(version.share_id, {})
         if problem is None:
             failures.pop(version.manifest_id, None)

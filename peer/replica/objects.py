@@ -6,7 +6,6 @@ The index is rebuilt from the directory at startup, and takes about 400 bytes of
 from __future__ import annotations
 
 import logging
-import os
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -28,8 +27,8 @@ from peer.storage.trash import Origin, Trash, location
 from trimaran.chunks import SMALL_BYTES_MAX, chunk_file
 from trimaran.formatting import format_names
 from trimaran.system.durable_files import drop_cache, sync_folder
-from trimaran.system.entries import PROCESS_UMASK, remove_tree
-from trimaran.system.files import open_regular_file
+from trimaran.system.entries import PROCESS_UMASK, link_status, remove_tree
+from trimaran.system.files import file_status, open_regular_file
 
 READ_ONLY: Final = 0o444 & ~PROCESS_UMASK
 
@@ -171,7 +170,7 @@ class ObjectStore:
         for file_hash, source in sources.items():
             with suppress(PermissionError):  # Some file systems do not support modes.
                 source.chmod(READ_ONLY)
-            signature = Signature.from_stat(source.lstat())
+            signature = Signature.from_stat(link_status(source))
             if share.has(file_hash, signature.size_bytes):
                 # Another download was faster. Replacing its object would leave the plain file as a second copy.
                 continue
@@ -184,10 +183,10 @@ class ObjectStore:
         """Recover the missing files of a version that earlier versions of the share left in the trash."""
         missing = share.missing_files(manifest)
         rows = {}
-        for row in self._store.index.trash(str(self.folder)):
+        for row in self._store.index.trash(self.folder.as_posix()):
             if row.share_id == share.id and row.content in missing:
                 with suppress(FileNotFoundError):
-                    if self.is_intact(str(location(row)), row.content):
+                    if self.is_intact(location(row).as_posix(), row.content):
                         rows[row.content] = row
         if rows:
             # Republishing withdrawn content must not end its protection from eviction.
@@ -203,7 +202,7 @@ class ObjectStore:
         try:
             with open_regular_file(path, follows_links=False) as descriptor:
                 drop_cache(descriptor)  # Otherwise this would verify the page cache, and not the disk.
-                size_bytes = os.fstat(descriptor).st_size
+                size_bytes = file_status(descriptor).st_size
                 is_large = size_bytes > SMALL_BYTES_MAX
                 if is_large and self._store.index.chunks.hashes_with_chunk_lists(self._group, [file_hash]):
                     return self._store.has_content(self._group, descriptor, file_hash, size_bytes, on_read)
@@ -281,7 +280,7 @@ class ObjectStore:
         origin, rows = Origin(self._group, share.id, share.record.name, self.folder), {}
         for file in files:
             with suppress(FileNotFoundError):
-                row = origin.entry(file.path, Signature.from_stat(os.lstat(file.source)))
+                row = origin.entry(file.path, Signature.from_stat(link_status(file.source)))
                 rows[Path(file.source)] = replace(
                     row, reason=file.reason, content=file.content, version=file.version, trashed_at=now
                 )

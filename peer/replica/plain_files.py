@@ -99,7 +99,9 @@ def remove_outdated(
                 full_path.unlink()
             elif status.st_nlink == 1 or verified.get(signature.inode, signature) != signature:
                 # The file has no other name, or it is an object that was edited in place.
-                local_changes.append(Trashed(str(full_path), os.fsencode(path).decode(errors="replace")))
+                local_changes.append(
+                    Trashed(full_path.as_posix(), os.fsencode(path).decode(errors="replace"))
+                )
             elif not is_file(content):
                 # The file is only an extra hard link, and no other file will replace it.
                 full_path.unlink()

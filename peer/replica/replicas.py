@@ -187,8 +187,10 @@ class Replicas:
             namesake.config.is_removed = True  # It belongs to a deleted group of this name.
         await asyncio.to_thread(directory.take_ownership, folder, group, self._agent.peer_id)
         if previous is not None and previous.inventory.folder != folder:
-            await asyncio.to_thread(self._store.index.move_trash, previous.config.folder, str(folder))
-        replica = self._new_replica(ReplicaConfig(group=group, folder=str(folder), quota_bytes=quota_bytes))
+            await asyncio.to_thread(self._store.index.move_trash, previous.config.folder, folder.as_posix())
+        replica = self._new_replica(
+            ReplicaConfig(group=group, folder=folder.as_posix(), quota_bytes=quota_bytes)
+        )
         await replica.inventory.open()
         self._all[group] = replica
         await self._save()

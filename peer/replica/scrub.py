@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import os
 import time
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -21,6 +20,7 @@ from peer.replica.objects import StoredShare
 from peer.settings import Timings
 from peer.storage.index import Signature
 from peer.storage.threads import Author, FileThreads, OnRead
+from trimaran.system.entries import link_status
 from trimaran.tasks import wait_for_event
 
 log = logging.getLogger("trimaran.peer.replica")
@@ -186,6 +186,6 @@ class Scrubber:
 def _signature(path: str) -> Signature | None:
     """Return the signature of a file, or None if it does not exist. Raises OSError."""
     try:
-        return Signature.from_stat(os.lstat(path))
+        return Signature.from_stat(link_status(path))
     except FileNotFoundError:
         return None

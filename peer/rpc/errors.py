@@ -6,6 +6,7 @@ The CLI uses it too. It creates and runs tracker nodes, so their exceptions are 
 from __future__ import annotations
 
 import asyncio
+import tempfile
 import traceback
 from datetime import UTC, datetime
 from pathlib import Path
@@ -33,6 +34,7 @@ from trimaran.errors import (
 )
 from trimaran.hints import command_line
 from trimaran.safe_logs import redact_secrets
+from trimaran.system.ownership import make_private_folder
 
 
 def user_error(error: BaseException, home: Path) -> TrimaranError:
@@ -83,13 +85,14 @@ def _tracker_node_error(error: BaseException) -> TrimaranError | None:
 
 
 def _crashed(error: BaseException, home: Path) -> TrimaranError:
-    """Write the traceback to a crash log in `home`, or in /tmp if `home` is not writable, and return the error."""
+    """Write the traceback to a crash log in `home`, or in the temporary directory if `home` is not writable, and return the error."""
     details = redact_secrets("".join(traceback.format_exception(error)))
     name = f"crash-{datetime.now(UTC):%Y%m%dT%H%M%S%fZ}.log"
     hint = "No crash log could be written."
-    for folder in (home, Path("/tmp")):  # noqa: S108 - see above
+    for is_in_home in (True, False):
         try:
-            folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+            folder = home if is_in_home else Path(tempfile.gettempdir())
+            make_private_folder(folder, parents=True)
             (folder / name).touch(mode=0o600, exist_ok=False)
             (folder / name).write_text(details, encoding="utf-8", errors="backslashreplace")
         except OSError:

@@ -27,6 +27,7 @@ from peer.home.home import Home, HomeInUseError
 from peer.send_links.link import SECRET_BYTES, SendLink
 from trimaran.structs import FrozenStruct
 from trimaran.system.durable_files import write_durably
+from trimaran.system.ownership import make_private_folder
 
 UNUSED_SECONDS: Final = 30 * 86_400.0  # A home that has not been opened for this long is deleted.
 # An unlocked home for piping that is older than this was left by a killed process.
@@ -77,7 +78,7 @@ def home_for_sending(home: Path, path: Path, *, new_link: bool) -> SendLinkHome:
             folder=folder, secret=saved.secret, port=saved.port, manifest_id=saved.manifest_id
         )
     made = SendLinkHome(folder=folder, secret=secrets.token_bytes(SECRET_BYTES))
-    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    make_private_folder(folder, parents=True)
     made.save()
     return made
 
@@ -102,7 +103,7 @@ def _folder(home: Path, kind: str, what: bytes) -> Path:
     """Return the path of a link's home. The parent is private, because the name would confirm a guess of what was sent."""
     with contextlib.suppress(OSError):  # An unusable home is reported when it is opened.
         for parent in (home, home / "links"):
-            parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+            make_private_folder(parent, parents=True)
         (home / "links").chmod(0o700)
     return home / "links" / f"{kind}-{hashlib.sha256(what).hexdigest()[:16]}"
 

@@ -100,7 +100,9 @@ def parse_send_link(text: str) -> SendLink:
         for address in addresses:
             host_and_port(address)
         check_name(name)
-    except (*DECODE_ERRORS, ValueError, PathError) as error:
+    except PathError as error:
+        raise LinkError(f"That link is not valid here: {error.reason}.", "Ask for a new link.") from error
+    except (*DECODE_ERRORS, ValueError) as error:
         raise LinkError("That link is not valid.", "Ask for a new link.") from error
     return SendLink(
         name=name,

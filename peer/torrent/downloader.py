@@ -39,7 +39,7 @@ from trimaran.network.proxy import proxy_for
 from trimaran.reports import Progress, State, TorrentResult
 from trimaran.system.durable_files import sync_data, sync_folder
 from trimaran.system.entries import Tree, open_folder, pinned_path, remove_tree, rename_new
-from trimaran.system.files import open_regular_file
+from trimaran.system.files import file_status, open_regular_file
 from trimaran.system.ownership import is_owned_by_user, make_own_folder
 
 REPORT_SECONDS: Final = 0.25
@@ -153,7 +153,7 @@ class Downloader:
             remove_tree(self._staging)
             sync_folder(self._folder)
         return TorrentResult(
-            path=str(target),
+            path=target.as_posix(),
             size_bytes=files.total_size(),
             verified=True,
             seconds=time.monotonic() - started_at,
@@ -163,7 +163,7 @@ class Downloader:
 
     def _add(self, folder: Path) -> Any:
         """Start the torrent in `folder` at once, bypassing libtorrent's queue, and return its handle."""
-        self._params.save_path = str(folder)
+        self._params.save_path = folder.as_posix()
         self._params.flags &= ~(libtorrent.torrent_flags.auto_managed | libtorrent.torrent_flags.paused)
         return self._session.add_torrent(self._params)
 
@@ -223,8 +223,8 @@ def _pinned_path(folder: Path) -> Path:
     open.
     """
     descriptor = open_folder(folder, follows_links=False)
-    if not is_owned_by_user(os.fstat(descriptor), folder.parent):
-        raise OSError(errno.EPERM, "another user replaced the folder", str(folder))
+    if not is_owned_by_user(file_status(descriptor), folder.parent):
+        raise OSError(errno.EPERM, "another user replaced the folder", folder.as_posix())
     return pinned_path(descriptor) or folder
 
 
@@ -271,7 +271,7 @@ def _progress(name: str, status: Any) -> Progress:
 def _file_sizes(target: Path) -> dict[str, int]:
     """Return the size of every file at or below `target`, keyed by its path relative to the parent of `target`."""
     files = [target] if target.is_file() else [path for path in target.rglob("*") if path.is_file()]
-    return {str(path.relative_to(target.parent)): path.stat().st_size for path in files}
+    return {path.relative_to(target.parent).as_posix(): path.stat().st_size for path in files}
 
 
 def _sync(folder: Path) -> None:

@@ -91,7 +91,7 @@ async def join_at(
     if parsed.type == "device":
         return await _report_device(options, primary, on_note)
     is_routed = await _route_group_to(home, primary, parsed.subject, on_note)
-    return await _report(options, parsed, asked=asked, home=None if is_routed else str(home))
+    return await _report(options, parsed, asked=asked, home=None if is_routed else home.as_posix())
 
 
 async def _home_for(primary: HomeOptions, link: InviteLink) -> HomeOptions:

@@ -43,6 +43,7 @@ from trimaran.home import saved_ca_path
 from trimaran.reports import OnNote
 from trimaran.settings import HomeOptions, is_cluster_of_home
 from trimaran.system.durable_files import write_durably
+from trimaran.system.ownership import make_private_folder
 
 
 def matches_ca_pin(options: HomeOptions, link: InviteLink) -> bool:
@@ -123,7 +124,7 @@ def _staging_folder(folder: Path) -> Iterator[Path]:
     """Create the folder. On exit, remove it and any parents created for it, unless it still holds an account."""
     made = [path for path in (folder, *folder.parents) if not path.exists()]
     for path in reversed(made):
-        path.mkdir(mode=0o700, exist_ok=True)
+        make_private_folder(path)
     try:
         yield folder
     finally:
@@ -160,7 +161,7 @@ async def _with_cluster_of(options: HomeOptions, link: InviteLink, staging: Path
             hint="Ask for a new invite.",
         ) from None
     write_durably(saved_ca_path(staging), pem)
-    return replace(options, trackers=link.tracker, ca=str(saved_ca_path(staging)))
+    return replace(options, trackers=link.tracker, ca=saved_ca_path(staging).as_posix())
 
 
 async def _with_address_of(options: HomeOptions, link: InviteLink) -> HomeOptions:

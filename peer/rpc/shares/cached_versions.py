@@ -102,7 +102,7 @@ async def fetch(
         await asyncio.to_thread(cache.set_withdrawn, stored.directory, is_withdrawn=False)
     elif number is None:  # The caller falls back to the cache, and warns that a newer version may exist.
         raise UnavailableError("No tracker with a quorum is reachable.", code="cluster-unavailable")
-    return str(stored.directory / FILES)
+    return (stored.directory / FILES).as_posix()
 
 
 async def _choose_version(

@@ -22,7 +22,7 @@ from peer.sync.state.live_copy import LiveCopy
 from state_machine.schema.timestamps import rfc3339
 from trimaran.errors import DeniedError, NotFoundError
 from trimaran.reports import SyncFolder
-from trimaran.system.entries import Tree, rename_new
+from trimaran.system.entries import Tree, is_link, link_status, rename_new
 
 log = logging.getLogger("trimaran.peer.sync")
 
@@ -58,13 +58,13 @@ class ConflictSide(Struct):
 async def conflict_sides(host: Host, group: str, path: str) -> list[ConflictSide | None]:
     """Describe the original and the conflict copy at an absolute path. A side that is no file is None."""
     copy, store = (await find_conflict(host, group, path)).copy, (await host.engine()).store
-    conflict_copy = str(Path(path).relative_to(copy.parent))
+    conflict_copy = Path(path).relative_to(copy.parent).as_posix()
 
     def describe(side: str) -> ConflictSide | None:
         file = copy.parent / side
-        if not file.is_file() or file.is_symlink():
+        if not file.is_file() or is_link(file):
             return None
-        signature, shared = Signature.from_stat(file.lstat()), ""
+        signature, shared = Signature.from_stat(link_status(file)), ""
         row = store.index.rows_around(copy, [side]).get(side)
         if row is not None and row.signature == signature and copy.base is not None:
             manifest = store.manifest(copy.base.manifest_id)
@@ -83,7 +83,7 @@ async def resolve_conflict(host: Host, live: LiveCopy, path: str, keep: Keep) ->
     Raises `OSError`, and `DeniedError` if the conflict copy must not get its new path.
     """
     copy, folder, store = live.copy, live.synced_folder, (await host.engine()).store
-    conflict_copy = str(Path(path).relative_to(copy.parent))
+    conflict_copy = Path(path).relative_to(copy.parent).as_posix()
     original = conflict_original_path(conflict_copy)
     assert original is not None
 

@@ -29,7 +29,7 @@ from trimaran.errors import (
     usage_error,
 )
 from trimaran.formatting import format_names
-from trimaran.system.entries import PROCESS_UMASK, Tree, rename_new
+from trimaran.system.entries import PROCESS_UMASK, Tree, entries_below, is_link, rename_new
 
 
 async def publishing_copy(host: Host, group: str, name: str) -> LiveCopy:
@@ -158,9 +158,9 @@ def _move(store: Store, live: LiveCopy, path: str, new_path: str) -> None:
             hint="Move that file out of the folder first.",
         )
     root = copy.parent / source
-    moved = [root, *root.rglob("*")]
+    moved = [root, *entries_below(root)]
     # A relative link that changes its place could lead out of the share.
-    if parent_of(path) != parent_of(new_path) and any(inner.is_symlink() for inner in moved):
+    if parent_of(path) != parent_of(new_path) and any(is_link(inner) for inner in moved):
         raise DeniedError(
             f"{path} has symbolic links. Nothing was changed.",
             code="unsafe-link",
@@ -168,7 +168,7 @@ def _move(store: Store, live: LiveCopy, path: str, new_path: str) -> None:
         )
     check_new_path(store, live, target, root)
     for inner in filter(Path.is_file, moved):
-        sqlite_files.require_closed(str(inner))
+        sqlite_files.require_closed(inner.as_posix())
     try:
         with keeping_private(live, source, target), Tree(copy.parent) as old, Tree(copy.parent) as new:
             rename_new(old.at(source), new.at(target))

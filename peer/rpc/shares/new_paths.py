@@ -6,7 +6,6 @@ action therefore gets the checks that an update would apply to the same paths.
 
 from __future__ import annotations
 
-import os
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -18,6 +17,7 @@ from peer.storage.unsafe_paths import first_unsafe_new_path, reject_homes
 from peer.sync.private_paths import private_paths_of
 from peer.sync.state.live_copy import LiveCopy
 from trimaran.errors import DeniedError
+from trimaran.system.entries import entries_below, is_link
 
 
 def check_new_path(
@@ -44,7 +44,7 @@ def check_neighbours(
 ) -> None:
     """Make those checks of `check_new_path` that protect a database or a private file from the new entry. Blocks."""
     copy, folder, patterns = live.copy, live.synced_folder, Patterns(allowed)
-    if sqlite_files.is_side_file(str(copy.parent / target)):
+    if sqlite_files.is_side_file((copy.parent / target).as_posix()):
         raise DeniedError(
             f"SQLite would take {target!r} for a part of a database. Nothing was changed.", code="side-file"
         )
@@ -52,8 +52,8 @@ def check_neighbours(
         return
     private_paths = private_paths_of(store, copy, folder)
     for path, entry in _moved_entries(source, target):
-        is_unchecked_link = entry.is_symlink() and not patterns.match(path_in_share(path))
-        if is_unchecked_link and private_paths.may_capture(path, str(entry.readlink())):
+        is_unchecked_link = is_link(entry) and not patterns.match(path_in_share(path))
+        if is_unchecked_link and private_paths.may_capture(path, entry.readlink().as_posix()):
             raise DeniedError(
                 f"The link {path!r} could publish what you write to a private path. Nothing was changed.",
                 code="unsafe-link",
@@ -63,8 +63,6 @@ def check_neighbours(
 def _moved_entries(source: Path, target: str) -> Iterator[tuple[str, Path]]:
     """Yield the new path and the present one of `source` and of each entry below it. No link is followed."""
     yield target, source
-    if not source.is_symlink():
-        for directory, folders, files in os.walk(source):
-            for name in (*folders, *files):
-                entry = Path(directory, name)
-                yield f"{target}/{entry.relative_to(source)}", entry
+    if not is_link(source):
+        for entry in entries_below(source):
+            yield f"{target}/{entry.relative_to(source).as_posix()}", entry

@@ -47,7 +47,7 @@ from trimaran.formatting import format_names
 from trimaran.hints import command_line
 from trimaran.rpc.files import Files
 from trimaran.structs import convert_struct
-from trimaran.system.entries import remove_tree
+from trimaran.system.entries import link_status, remove_tree
 from trimaran.tasks import finish_in_thread
 from trimaran.values import parse_path_in_group, parse_shared_name, split_version
 
@@ -496,7 +496,7 @@ async def _collect(engine: Engine, version: t.FileView, only: Container[bytes] |
             if missing := await asyncio.to_thread(missing_files, manifest):
                 await keep(await download.fetch_files(missing, keep))
     finally:
-        engine.store.stagings.pop(str(staging_path), None)
+        engine.store.stagings.pop(staging_path.as_posix(), None)
         await asyncio.to_thread(remove_tree, staging_path)
     await engine.offers.offer(key, version, manifest)
 
@@ -510,6 +510,6 @@ def _keep_staged(trash: Trash, origin: Origin, download: Download, file_hashes: 
     for entry in staging.manifest.files:
         if entry.file_hash in file_hashes:
             source = staging.path / entry.file_hash.hex()
-            row = origin.entry(entry.path or "file", Signature.from_stat(source.lstat()))
+            row = origin.entry(entry.path or "file", Signature.from_stat(link_status(source)))
             rows[source] = as_snapshot(row, entry.file_hash)
     trash.add(origin.folder, rows)

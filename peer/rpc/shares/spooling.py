@@ -20,7 +20,7 @@ from cluster.api import types as t
 from peer.errors import require_valid_name, translate_system_error
 from peer.home.records import ShareRequest
 from peer.paths import check_name
-from peer.rpc.folders import default_parent
+from peer.rpc.folders import default_folder
 from peer.rpc.host import Host, Seconds, handles
 from peer.rpc.shares import files, replica_wait
 from peer.sharing.file_rights import FilePermissions
@@ -40,7 +40,7 @@ from trimaran.spool import Spool
 def group_folder(home: Path, group: str) -> Path:
     """Create and return the default folder for a group's files. Raises `TrimaranError`."""
     require_valid_name(group, check_name)
-    folder = default_parent(home) / group
+    folder = default_folder(home, group)
     try:
         folder = folder.expanduser()
         reject_group_folder(group, folder)
@@ -116,7 +116,7 @@ async def prepare_stream(host: Host, group: str, name: str, replace: bool, messa
         if not replace or not rights.may_replace(current):
             raise rights.name_taken_error(current, "Nothing was read or shared.")
     try:
-        return str(await asyncio.to_thread(group_folder, host.options.home_folder, group))
+        return (await asyncio.to_thread(group_folder, host.options.home_folder, group)).as_posix()
     except DeniedError as error:
         error.hint = f"Write it to a file, and share that: {command_line('share', 'FILE', group=group)}"
         raise

@@ -7,7 +7,6 @@ user declines it. A device that has stopped syncing a folder, or that syncs the 
 from __future__ import annotations
 
 import asyncio
-import os
 from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 from typing import Final
@@ -17,7 +16,7 @@ from msgspec import Struct
 
 from cluster.api import types as t
 from peer.home.state_db import StateDatabase
-from peer.paths import path_in_share
+from peer.paths import path_in_share, storable_name
 from peer.rpc.folders import default_parent
 from peer.rpc.host import Host, handles
 from peer.rpc.shares.files import list_files
@@ -31,6 +30,7 @@ from peer.sync.state.folder_settings import has_content
 from peer.sync.state.local_state import Observation
 from trimaran.reports import SharedFile, SyncOffer
 from trimaran.rpc.sync import Sync
+from trimaran.system.paths import real_path
 
 # Each of these settings is a list of share ids.
 DECLINED_SETTING: Final = "declined-folders"
@@ -52,6 +52,7 @@ async def open_offers(host: Host, group: str, folders: Mapping[int, str]) -> set
         for share_id, name in folders.items()
         # `sync.add` trusts a name as if the user had typed it, but another member has chosen this one.
         if first_unsafe_path(name) is None
+        and (group, name) == (storable_name(group), storable_name(name))
         and not any(live.own_folder for live in engine.sync.copies.by_name(group, name))
     }
     if not unsynced:
@@ -85,15 +86,15 @@ async def sync_target(host: Host, group: str, name: str, path: str = "") -> Sync
     ]
     is_chosen = bool(path)
     if not is_chosen:
-        path = own_paths[-1] if own_paths else str(await default_path(host, group, name))
-    real_path = await asyncio.to_thread(os.path.realpath, path)
+        path = own_paths[-1] if own_paths else (await default_path(host, group, name)).as_posix()
+    resolved = await asyncio.to_thread(real_path, path)
     # Other members can rename a share, so its name does not tell the user where a working copy elsewhere is.
     expected = await asyncio.to_thread(_real_default_path, host.options.home_folder, group, name)
-    observation = await _scan(engine, real_path)
+    observation = await _scan(engine, resolved)
     # The action that passes a path has already named the added files.
     has_unseen_files = not is_chosen and bool(observation.added or observation.extras)
-    is_expected_copy = real_path == expected and real_path in own_paths and not has_unseen_files
-    has_other_files = not is_expected_copy and await asyncio.to_thread(has_content, real_path)
+    is_expected_copy = resolved == expected and resolved in own_paths and not has_unseen_files
+    has_other_files = not is_expected_copy and await asyncio.to_thread(has_content, resolved)
     missing = sorted(path for path, row in observation.modified.items() if row.status is FileStatus.MISSING)
     return SyncTarget(path, has_other_files, [path_in_share(path) for path in missing[:LISTED_MAX]])
 
@@ -108,7 +109,7 @@ async def _scan(engine: Engine, path: str) -> Observation:
 
 
 def _real_default_path(home: Path, group: str, name: str) -> str:
-    return os.path.realpath((default_parent(home) / group / name).expanduser())
+    return real_path((default_parent(home) / storable_name(group) / storable_name(name)).expanduser())
 
 
 @handles(Sync._offers)

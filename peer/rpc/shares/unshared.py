@@ -16,7 +16,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from peer.paths import is_housekeeping, is_utf8, outermost_paths
+from peer.paths import is_housekeeping, is_utf8, outermost_paths, storable_name
 from peer.patterns import DEFAULT_IGNORES, Patterns
 from peer.rpc.folders import default_parent
 from peer.rpc.host import Host
@@ -25,6 +25,8 @@ from peer.storage.index import FileStatus
 from peer.sync.state.live_copy import LiveCopy
 from peer.sync.state.local_state import Observation
 from trimaran.reports import Kind
+from trimaran.system.entries import ListedEntry, scan_folder
+from trimaran.system.paths import real_path
 
 LISTED_MAX: Final = 100  # The entries of one directory, and the changed paths of one working copy.
 READ_MAX: Final = 50_000  # The entries of one directory that are examined.
@@ -89,7 +91,7 @@ async def _group_directories(host: Host, engine: Engine, group: str) -> list[str
     """Return the real paths of a group's default directory and of its group folder, unless they publish or deploy."""
     home, copies = host.options.home_folder, engine.sync.copies
     default = await asyncio.to_thread(
-        lambda: os.path.realpath(os.path.expanduser(default_parent(home) / group))  # noqa: PTH111 - tolerates a missing home directory
+        lambda: real_path(os.path.expanduser(default_parent(home) / storable_name(group)))  # noqa: PTH111 - tolerates a missing home directory
     )
     directories = {default, *(folder.path for folder in engine.sync.folders.matching(group, ""))}
     directories -= {folder.path for folder in copies.all_folders() if folder.is_deployment}
@@ -108,14 +110,14 @@ def _is_in_use(engine: Engine, path: str) -> bool:
 def _list_entries(directory: str, entries_max: int) -> list[Unshared]:
     """Return the first visible files and non-empty directories in a directory, by name. Blocks."""
     try:
-        with os.scandir(directory) as entries:
+        with scan_folder(directory) as entries:
             scanned = sorted(itertools.islice(entries, READ_MAX), key=lambda entry: entry.name)
     except OSError:  # Usually nothing has been downloaded yet.
         return []
     return list(itertools.islice(_describe(scanned), entries_max))
 
 
-def _describe(entries: list[os.DirEntry[str]]) -> Iterator[Unshared]:
+def _describe(entries: list[ListedEntry]) -> Iterator[Unshared]:
     for entry in entries:
         if entry.name.startswith(".") or is_housekeeping(entry.name) or not is_utf8(entry.name):
             continue
@@ -130,5 +132,5 @@ def _describe(entries: list[os.DirEntry[str]]) -> Iterator[Unshared]:
 
 
 def _has_entries(directory: str) -> bool:
-    with os.scandir(directory) as entries:
+    with scan_folder(directory) as entries:
         return any(not is_housekeeping(entry.name) for entry in entries)

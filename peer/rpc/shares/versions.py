@@ -31,6 +31,7 @@ from trimaran.hints import command_line
 from trimaran.rpc import files as declared
 from trimaran.rpc.sync import Sync
 from trimaran.structs import convert_struct
+from trimaran.system.paths import real_path
 from trimaran.values import parse_shared_name, split_version
 
 
@@ -181,9 +182,9 @@ async def find_trash(host: Host, below: Path | None) -> tuple[Trash, list[TrashR
         rows = [row for row in trash.rows() if not row.is_snapshot]
         if below is None:
             return rows
-        real = [below, Path(os.path.realpath(below.parent), below.name)]
+        real = [below, Path(real_path(below.parent), below.name)]
         if below.is_dir():
-            real.append(Path(os.path.realpath(below)))
+            real.append(Path(real_path(below)))
         return [row for row in rows if any(map(Path(row.folder, row.path).is_relative_to, real))]
 
     return trash, await asyncio.to_thread(find)
@@ -195,8 +196,8 @@ def trash_entry(row: TrashRow, stored_at: Path | None = None) -> r.TrashEntry:
         group=row.group.name,
         name=row.name,
         version=row.version,
-        path=str(Path(row.folder, row.path)),
-        stored_at=str(stored_at or location(row)),
+        path=Path(row.folder, row.path).as_posix(),
+        stored_at=(stored_at or location(row)).as_posix(),
         reason=row.reason.value,  # type: ignore[arg-type]  # `find_trash` omits snapshots.
         size_bytes=row.size_bytes,
         trashed_at=rfc3339(int(row.trashed_at * 1000)),
@@ -229,12 +230,14 @@ async def restore(host: Host, what: Path, to: Path | None) -> list[r.TrashEntry]
     above = Path(os.path.commonpath(list(parents)))
     restored, taken = [], []
     for path, row in reversed(newest.items()):  # If two entries conflict, the newer one wins.
-        folder, inner = (Path(row.folder), row.path) if to is None else (to, str(path.relative_to(above)))
+        folder, inner = (
+            (Path(row.folder), row.path) if to is None else (to, path.relative_to(above).as_posix())
+        )
         try:
             await _restore_entry(host, row, folder, inner)
             restored.append(trash_entry(row, folder / inner))
         except FileExistsError:
-            taken.append(replace(trash_entry(row), path=str(folder / inner), stays=True))
+            taken.append(replace(trash_entry(row), path=(folder / inner).as_posix(), stays=True))
         except DeniedError as error:
             error.message += f" It stays in the trash; {len(restored)} others were restored."
             raise
@@ -259,7 +262,7 @@ async def restore(host: Host, what: Path, to: Path | None) -> list[r.TrashEntry]
 async def _restore_entry(host: Host, row: TrashRow, folder: Path, path: str) -> None:
     """Restore a trash entry to `path` below `folder`. It may be an ignore file that another member has written."""
     engine = await host.engine()
-    copies = engine.sync.copies.at(str(folder / path.partition("/")[0]))
+    copies = engine.sync.copies.at((folder / path.partition("/")[0]).as_posix())
     live = next((live for live in copies if live.synced_folder is not None), None)
 
     def restore_entry(trash: Trash) -> None:
