@@ -70,6 +70,8 @@ def main() -> NoReturn:
     for stream in (sys.stdout, sys.stderr):
         with suppress(OSError, AttributeError):  # The terminal is gone, or the stream is closed.
             stream.flush()
+    if exit_code:
+        processes.report_failure()
     os._exit(exit_code)  # Skip interpreter shutdown, during which Ctrl-C would print a traceback.
 
 

@@ -8,7 +8,8 @@ scripts is replaced with `_NAME_POSITIONS`.
 
 from __future__ import annotations
 
-import signal
+import os
+import threading
 from typing import Annotated, Literal
 
 from cyclopts import App, Parameter
@@ -106,7 +107,9 @@ def names(command: str, previous: str, typed: str = "", /, *, common: CommonOpti
 
     `previous` is the word before `typed`.
     """
-    signal.alarm(NAMES_SECONDS_MAX)  # The alarm kills this process.
+    deadline = threading.Timer(NAMES_SECONDS_MAX, os._exit, [1])
+    deadline.daemon = True
+    deadline.start()
     if not has_daemon(common.home_folder):
         return
     group, slash, _ = typed.partition("/")

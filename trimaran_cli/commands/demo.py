@@ -12,6 +12,7 @@ from cyclopts import Parameter
 
 from trimaran.errors import IntegrityError, NotFoundError
 from trimaran.home import expand_path
+from trimaran.system.features import require_feature
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.demo.narrator import Narrator
 from trimaran_cli.demo.network import Network
@@ -42,6 +43,7 @@ async def demo(
         kill: Kill the leader, a seeder and a sharer (default).
         picture: Also save the output as an SVG image.
     """
+    require_feature("demo")
     path = expand_path(file) if file else None
     if path is not None and not path.exists():
         raise NotFoundError(f"There is no {path}.", code="no-such-path", hint="Check --file.")

@@ -116,7 +116,7 @@ def _print_report(out: Output, report: StartResult, router_log: Path | None) -> 
     elif report.has_tracker:
         lines += _public_address_lines(report, router_log)
     if report.login_file is not None:
-        lines.append(f"It starts at each login. Service file: {report.login_file}")
+        lines.append(f"It starts at each login. Its entry: {report.login_file}")
         if command := boot_command(login_name()):
             lines.append(f"To start it at boot, without a login: {shell_line(*command)}")
     out.result(report, lines)

@@ -14,6 +14,8 @@ from cyclopts import Parameter, Token
 
 from state_machine.limits import GROUP_NAME_CHARS_MAX, USER_NAME_CHARS_MAX
 from trimaran.errors import usage_error
+from trimaran.system.paths import pattern_with_slashes
+from trimaran.system.shell import typed_path_problem
 from trimaran.values import parse_time
 
 
@@ -46,14 +48,24 @@ def parse_wait_timeout(timeout: str, *, wait: bool) -> int | None:
 def _as_path(_type: Any, tokens: Sequence[Token]) -> Path:
     if not tokens[0].value:  # `Path("")` would mean the working directory.
         raise ValueError("A path cannot be empty.")
+    _check_typed_path(Path, tokens[0].value)
     return Path(tokens[0].value)
+
+
+def _check_typed_path(_type: Any, text: Any) -> None:
+    if problem := typed_path_problem(text or ""):
+        raise ValueError(problem)
+
+
+def _as_patterns(_type: Any, tokens: Sequence[Token]) -> tuple[str, ...]:
+    return tuple(pattern_with_slashes(token.value) for token in tokens)
 
 
 LocalPath = Annotated[Path, Parameter(converter=_as_path)]  # Shells complete file names for this type.
 NonEmpty = Annotated[str, Parameter(validator=check_not_empty)]
 SharedPath = Annotated[str, Parameter(name="GROUP/NAME")]
-Folder = Annotated[str, Parameter(name="DIR")]
-Patterns = Annotated[tuple[str, ...], Parameter(metavar="PATTERN")]
+Folder = Annotated[str, Parameter(name="DIR", validator=_check_typed_path)]
+Patterns = Annotated[tuple[str, ...], Parameter(metavar="PATTERN", converter=_as_patterns)]
 Duration = Annotated[str, Parameter(metavar="TIME")]
 Size = Annotated[str, Parameter(metavar="SIZE")]
 HostPort = Annotated[str, Parameter(metavar="HOST:PORT")]

@@ -18,7 +18,7 @@ from trimaran.errors import Exit, TrimaranError, usage_error
 from trimaran.formatting import format_size
 from trimaran.hints import command_line
 from trimaran.reports import Discovery, Entry, Progress, State
-from trimaran.system.files import enlarge_pipe
+from trimaran.system.files import enlarge_pipe, file_status
 from trimaran.values import Source, classify_source
 from trimaran_cli.client import CommandClient
 from trimaran_cli.commands.common.discovery import NO_DISCOVERY_OPTIONS, DiscoveryOptions
@@ -54,7 +54,7 @@ def cat(
         shared: One or more shared files. GROUP/NAME@3 is a version, and GROUP/FOLDER/PATH a file in a folder. Or a link from `trimaran send`.
     """
     # In a pipeline, a progress bar would interfere with programs such as `less` that write to the terminal.
-    is_to_file = stat.S_ISREG(os.fstat(sys.stdout.fileno()).st_mode)
+    is_to_file = stat.S_ISREG(file_status(sys.stdout.fileno()).st_mode)
     write_to_stdout(common.client, shared, discovery.to_discovery, has_bar=is_to_file and not common.quiet)
 
 

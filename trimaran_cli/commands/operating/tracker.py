@@ -26,6 +26,7 @@ from peer.embedded_tracker.node import record_data_folder, recorded_data_folder
 from trimaran.errors import ConflictError, UnavailableError, usage_error
 from trimaran.hints import command_line, option_words, shell_line
 from trimaran.home import expand_path, lock_holder
+from trimaran.system.features import require_feature
 from trimaran_cli.commands.common.arguments import DataDir, HostPort, NodeHttp, NodeRaft
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.operator_access import given_flags
@@ -138,6 +139,7 @@ async def init(
         node_id: The node's id, like n1. An invite may name it.
         join: Join a cluster with this tracker invite, or the one in this file; - is stdin.
     """
+    require_feature("servers")
     flags = given_flags(
         node_id=node_id,
         http=http,
@@ -197,6 +199,7 @@ def run(
         peers: New --raft addresses of other nodes, if all have moved and cannot find each other.
         log_level: debug, info (default), warning or error.
     """
+    require_feature("servers")
     flags = given_flags(
         http=http,
         raft=raft,
