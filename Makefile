@@ -13,7 +13,7 @@ PYTEST := $(BIN)/python -m pytest -n $(JOBS)
 # Tests start thousands of Python processes. With this variable set, each would recompile the product.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help setup lock audit demo lint lint-web docs test test-tools test-slow test-long test-upgrade test-wheel test-deploy test-all chaos campaign bench clean
+.PHONY: help setup lock audit demo lint lint-web docs test test-tools test-slow test-long test-upgrade test-wheel test-deploy installer test-windows test-all chaos campaign bench clean
 .NOTPARALLEL:
 
 help: ## List the targets.
@@ -33,10 +33,11 @@ demo: setup ## Share a file locally while the Raft leader is killed. FILE=path u
 lint: setup ## Run ruff, mypy --strict and import-linter.
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
-	! grep -rnE --include='*.py' --exclude-dir=system 'dir_fd=|os\.O_|st_blocks|add_signal_handler|pass_fds|"/(proc|sys|dev)/' \
+	! grep -rnE --include='*.py' --exclude-dir=system 'dir_fd=|mkdir\(mode=|os\.O_|st_blocks|\.lstat\(|\.is_symlink\(|add_signal_handler|pass_fds|"/(proc|sys|dev)/' \
 		state_machine cluster peer trimaran trimaran_cli  # Only trimaran.system may use these.
 	$(BIN)/mypy
 	$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin -p state_machine -p cluster -p peer -p trimaran -p trimaran_cli
+	$(BIN)/mypy --platform win32 --cache-dir .mypy_cache/win32 -p state_machine -p cluster -p peer -p trimaran -p trimaran_cli
 	$(BIN)/lint-imports
 
 lint-web: $(VENV)/biome/.installed ## Check the web UI's JavaScript and CSS with Biome (needs npm). FIX=1 applies fixes.
@@ -64,6 +65,12 @@ test-wheel: setup ## Run the wheel with the newest and the oldest dependencies. 
 
 test-deploy: $(VENV)/hosts/.root $(VENV)/hosts/.wheels ## Run the deployment guides under real systemd, Docker and Podman (needs root).
 	testkit/hosts/sandbox $(BIN)/python -m pytest tests/deploy/hosts $(ARGS)
+
+installer: setup ## Build the Windows installer in dist/ (needs micromamba, uv and NSIS).
+	$(BIN)/python deploy/windows/build.py
+
+test-windows: test-tools ## Install under Wine, and test a Windows device against Linux peers (needs root, Wine and what `installer` needs).
+	$(PYTEST) --no-skips tests/windows $(ARGS)
 
 chaos: setup ## Inject faults into a real cluster and check its history (3 minutes). SEED=n repeats a run.
 	$(BIN)/python -m chaos_tests.run smoke $(if $(SEED),--seed $(SEED))
