@@ -65,6 +65,7 @@ SINGLE_TRACKER_DIRECTORIES = {"peer/download", "peer/sharing", "peer/sync"}
 
 # Only `make test-deploy` runs these tests. It names the directory, which overrides this list.
 collect_ignore = ["deploy/hosts"]
+collect_ignore += ["windows/ntfs"]  # These run on Windows, with `unittest`.
 
 
 @pytest.fixture
