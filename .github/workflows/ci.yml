@@ -29,6 +29,7 @@ jobs:
         with:
           persist-credentials: false
           fetch-depth: 0 # The upgrade tests build earlier releases.
+      - uses: mamba-org/setup-micromamba@v2
       - run: .ci/run
 
   quick:
@@ -51,3 +52,6 @@ jobs:
           cache-dependency-path: requirements.lock
       - run: make test-wheel
       - run: make test
+
+  installer:
+    uses: ./.github/workflows/build.yml
