@@ -127,7 +127,7 @@ def test_stateful_set_lifecycle_as_podman_pods(boot_host: Callable[[int], Host])
     host = boot_host(1)
     subprocess.run(["ip", "route", "replace", "10.88.0.0/16", "via", host.address], check=True)
     Engine(host, "podman").build_image()
-    host.run("podman tag trimaran trimaran:1.0.0; install testkit/hosts/kubectl /usr/local/bin/")
+    host.run("podman tag trimaran trimaran:1.1.0; install testkit/hosts/kubectl /usr/local/bin/")
 
     def lose_volumes(*pods: str) -> None:
         for pod in pods:
