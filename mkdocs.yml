@@ -71,6 +71,7 @@ nav:
   - User guide:
       - Get started:
           - Install: guides/install.md
+          - Windows: guides/windows.md
           - Tutorial: tutorial.md
           - troubleshooting.md
       - Work with files:
