@@ -68,7 +68,10 @@ def update(page: Path, benchmark: str) -> None:
         if (saved := latest(benchmark, scenario)) is None:
             lines.append(f"| {title} | | | | | not measured |")
             continue
-        runs.add(f"{saved['at'][:10]} ({saved['machine']['cores']} cores, {saved['note']})")
+        machine = saved["machine"]
+        runs.add(
+            f"{saved['at'][:10]} ({machine['cores']} cores, Python {machine['python']}, {saved['note']})"
+        )
         lines += [table_row(title, row) for row in saved["rows"]]
     if runs:
         lines += ["", f"Measured on {' and '.join(sorted(runs))}."]

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
 import sys
 import time
-from importlib.util import find_spec
 from pathlib import Path
 
 from benchmarks.contenders.contender import Contender, Run
@@ -13,6 +13,8 @@ from testkit.network.ports import free_ports
 from testkit.processes import Process, wait_until
 
 NODE = Path(__file__).with_name("libtorrent_node.py")
+# libtorrent has no wheels for the newest Python. Its work is done in C++, so any other interpreter will do.
+PYTHON = os.environ.get("BENCHMARK_LIBTORRENT_PYTHON", sys.executable)
 MAKE_TORRENT_SCRIPT = """
 import sys, libtorrent as lt
 source, out, piece = sys.argv[1], sys.argv[2], int(sys.argv[3])
@@ -32,7 +34,7 @@ def piece_bytes(size_bytes: int) -> int:
 
 def make_torrent(source: Path, out: Path, piece: int) -> None:
     subprocess.run(
-        [sys.executable, "-W", "ignore", "-c", MAKE_TORRENT_SCRIPT, str(source), str(out), str(piece)],
+        [PYTHON, "-W", "ignore", "-c", MAKE_TORRENT_SCRIPT, str(source), str(out), str(piece)],
         check=True,
         capture_output=True,
     )
@@ -43,7 +45,8 @@ class Libtorrent(Contender):
 
     @staticmethod
     def missing() -> str | None:
-        return None if find_spec("libtorrent") else "libtorrent is not installed; `make bench` installs it"
+        probe = subprocess.run([PYTHON, "-c", "import libtorrent"], capture_output=True, check=False)
+        return "libtorrent is not installed; set BENCHMARK_LIBTORRENT_PYTHON" if probe.returncode else None
 
     def start(self) -> None:
         work = self.work
@@ -65,7 +68,7 @@ class Libtorrent(Contender):
             reachable = [proxied_seeder, *addresses[1:]] if proxied_seeder else addresses
             others = ",".join(address for index, address in enumerate(reachable) if index != number)
             command = [
-                sys.executable, "-W", "ignore", str(NODE), "seed" if seeding else "leech", str(torrent), str(folder),
+                PYTHON, "-W", "ignore", str(NODE), "seed" if seeding else "leech", str(torrent), str(folder),
                 addresses[number], others, str(self._go), str(done),
             ]  # fmt: skip
             self.processes.append(Process(command, work.folder / f"node-{number}.log", prefix=host.prefix))
