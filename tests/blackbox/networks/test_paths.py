@@ -269,10 +269,12 @@ def test_netcheck_names_the_ip_version_that_a_network_lacks(internet: Internet) 
 
 
 @long
-def test_an_idle_connection_is_closed_before_a_router_forgets_it(internet: Internet) -> None:
+def test_a_connection_that_a_router_has_forgotten_is_not_used_again(internet: Internet) -> None:
     team = RemoteTeam(internet)
     router = internet.router()
     run_on(router, "sysctl -qw net.netfilter.nf_conntrack_tcp_timeout_established=30")
+    # With this, the router's table shows a forgotten connection again as soon as it carries data.
+    run_on(router, "sysctl -qw net.netfilter.nf_conntrack_tcp_loose=1")
     ana, ben = team.add("ana", "public"), team.add_on("ben", internet.host(router))
     transfer(ana, ben)
 
@@ -286,7 +288,9 @@ def test_an_idle_connection_is_closed_before_a_router_forgets_it(internet: Inter
 
     used = open_ports()
     wait_until(lambda: not used <= remembered_ports(), 120, "the router has lost one of the connections")
-    assert used & open_ports() <= remembered_ports()
+    forgotten = used - remembered_ports()
+    download(ben, share_random_file(ana, "later", 4 << 20))
+    assert not forgotten & remembered_ports()
 
 
 def test_a_member_behind_a_login_page_is_not_told_to_give_a_ca(internet: Internet) -> None:
