@@ -353,7 +353,7 @@ def test_the_menu_works_and_other_features_have_a_clear_error(team: Team) -> Non
 
 def test_the_installer_upgrades_a_running_device_and_uninstalls_only_the_program(team: Team) -> None:
     win = team.win
-    anas, wins = team.synced("lasting", {"file": "first"})
+    anas, wins = team.synced("kept", {"file": "first"})
     win.answer("start", "--at-login")
     stale = write(win.installation / "python", {"of-the-old-release.py": ""}) / "of-the-old-release.py"
     win.install(team.installer)

@@ -236,7 +236,7 @@ class Placer:
         await self.claim_quota(job, Plan())
         if live.local.observation.modified or live.synced_folder is not None:
             await self._scanner.scan(live, changed_paths, may_hash=False)
-        # A retry cannot store a name, but whoever has asked for a download must learn that it is incomplete.
+        # A retry cannot store a name, but `get` must report that its download is incomplete.
         accepted = _PERSISTENT_ISSUES if job.request else _PERSISTENT_ISSUES | {"unstorable"}
         failed = {path: issue for path, issue in work.issues.items() if issue.code not in accepted}
         skipped_count = len(work.issues | outcome.issues)  # The record may lack some of the outcome's paths.
