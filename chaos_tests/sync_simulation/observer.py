@@ -282,7 +282,12 @@ class Observer:
                 if await self._awaits_decision(device):
                     self._trace.event(device.name, "keeps a lost version")
                     self._oracle.blocked(device, self.read(device))
-            self._oracle.check_final(head, {device: self.read(device) for device in self._devices})
+            disks = {device: self.read(device) for device in self._devices}
+            self._oracle.check_final(head, disks, {device: self._set_aside_edits(device) for device in disks})
+
+    def _set_aside_edits(self, device: Device) -> set[int]:
+        copies = device.folder.parent.glob(f"{device.folder.name}.conflict-*") if device.syncs_group else ()
+        return {edit for folder in copies for edit in edits_in(self._contents.on_disk(folder))}
 
     async def _obstacle_to_convergence(self) -> str:
         if not self._tracker.history:

@@ -221,9 +221,15 @@ class Oracle:
             if tree[path] != DIRECTORY and len(new) == len(old) == 1 and new[0] in old[0].past:
                 self._fail("bad deployment", f"{device.name} went back to {path}{tree[path]}")
 
-    def check_final(self, head: Tree, disks: dict[Device, Tree]) -> None:
-        """Check the state on which the devices have converged."""
+    def check_final(self, head: Tree, disks: dict[Device, Tree], set_aside: dict[Device, set[int]]) -> None:
+        """Check the state on which the devices have converged.
+
+        `set_aside` has the edits in the conflict copies of the whole share, which a group folder makes when another
+        share takes its name. Only an edit that was never to be published may end there.
+        """
         for edit, device in self._live.items():
+            if edit in self._private and edit in set_aside[device]:
+                continue
             disk = disks[device]
             unpublished = {
                 path: entry for path, entry in disk.items() if is_name_clash(device, disk, head, path)
