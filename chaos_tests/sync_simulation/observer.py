@@ -93,6 +93,10 @@ class Observer:
             included = filter(version.includes, self._versions.values())
             self._oracle.restored(version, tree, list(map(self._contents.in_version, included)))
         self._oracle.check_version(label, tree)
+        # `read` must see where a local change of mode has moved before this version edits that file.
+        for device in self._devices:
+            if device.mode == "receive-only" and any(entry.executable for entry in device.edited_files):
+                self.read(device)
 
     def tracker_restored(self) -> None:
         """Note the lost versions whose authors cannot know that they were accepted, and so publish their changes again."""
