@@ -112,7 +112,9 @@ class Observer:
         self._withdrawn.add(version.version_id)
         listed = [self._contents.in_version(other) for other in self._tracker.history]
         tree, head = self._contents.in_version(version), self._tracker.history[-1]
-        self._oracle.withdrew(tree, listed)
+        known_ids = self._withdrawn | {other.version_id for other in self._tracker.history}
+        lost = [other for other in self._versions.values() if other.version_id not in known_ids]
+        self._oracle.withdrew(tree, listed, list(map(self._contents.in_version, lost)))
         self._era_of_last_withdrawal = head.era
         if not head.includes(version):
             # Withdrawing a skipped version reverts its changes, in favor of the head and the other skipped versions.

@@ -64,6 +64,7 @@ class Oracle:
         self._rivals_of_restores: set[int] = set()
         self._unconfirmed: set[int] = set()  # The edits of the versions that `lost_unconfirmed` has recorded.
         self._in_withdrawn_versions: set[int] = set()
+        self._lost_conflict_copies: set[Placed] = set()
         self.withdrawn: set[int] = set()  # The edits that only withdrawn versions have.
 
     # --- Actions of users ---
@@ -152,8 +153,12 @@ class Oracle:
         self._reverted_paths.update(self._own)
         self._rewritten.update(placed for placed, users in self._removed.items() if device.name in users)
 
-    def withdrew(self, tree: Tree, listed: list[Tree]) -> None:
-        """Record the withdrawal of a version. `listed` has the trees of the remaining versions."""
+    def withdrew(self, tree: Tree, listed: list[Tree], lost: list[Tree]) -> None:
+        """Record the withdrawal of a version, given the trees of the remaining versions and of the lost ones."""
+        # A withdrawal does not extend to another version's conflict copy, even if the trackers have lost that version.
+        for placed in set().union(*(other.items() for other in lost)) - tree.items():
+            if conflict_original_path(placed[0]):
+                self._lost_conflict_copies.add(placed)
         self._in_withdrawn_versions |= edits_in(tree)
         for edit in edits_in(tree).difference(*map(edits_in, listed)):
             self.withdrawn.add(edit)
@@ -201,7 +206,8 @@ class Oracle:
                 self._fail("corrupt file", where)
             if entry.edit in self._private:
                 self._fail("private file published", where)
-            if entry.edit in self.withdrawn and len(self._writes_of(entry.edit)) == 1:
+            is_withdrawn = entry.edit in self.withdrawn and (path, entry) not in self._lost_conflict_copies
+            if is_withdrawn and len(self._writes_of(entry.edit)) == 1:
                 self._fail("withdrawn content returned", where)
             if self._is_false_conflict(path, entry):
                 self._fail("false conflict", where)
