@@ -40,7 +40,7 @@ from importlib.metadata import files
 
 for file in files("trimaran"):
     module = ".".join(file.with_suffix("").parts).removesuffix(".__init__")
-    if file.suffix == ".py" and module not in sys.argv[1:]:
+    if file.suffix == ".py" and module not in sys.argv[1:] and "windows" not in file.parts:
         importlib.import_module(module)
 """
 # These modules import an extra's dependency at the top.

@@ -251,6 +251,14 @@ def test_redirected_streams_behave_as_on_linux(team: Team, tmp_path: Path) -> No
     )
 
 
+def test_every_module_for_windows_can_be_imported(team: Team) -> None:
+    team.win.python("""
+import importlib, pkgutil, trimaran.system.windows as package
+for module in pkgutil.iter_modules(package.__path__, package.__name__ + '.'):
+    importlib.import_module(module.name)
+""")
+
+
 def test_the_windows_layer_respects_reparse_points_that_wine_lacks(team: Team) -> None:
     """Each entry reports the attributes that it would have on NTFS."""
     write(
