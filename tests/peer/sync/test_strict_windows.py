@@ -46,6 +46,7 @@ async def team(devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     disk = StrictDisk(monkeypatch, write(tmp_path / "windows"))
     await ben.sync.add("boats/work", bens := tmp_path / "windows/work")
     await arrives(bens / "Drafts/plan.txt", "plan")
+    await arrives(bens / "setup.exe", "program")  # An edit before that would be a conflict.
     return Team(ana, ben, anas, bens, disk)
 
 
