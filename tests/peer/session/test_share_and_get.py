@@ -14,6 +14,7 @@ from unittest.mock import Mock
 import pytest
 from aiohttp import web
 
+from peer.rpc.shares.sync_devices import NO_SOURCE_CODES
 from peer.sharing.listener import DESCRIPTORS
 from peer.storage.store import Store
 from peer.sync.scan.comparison import Comparison
@@ -201,6 +202,7 @@ async def test_the_daemon_raises_the_limit_of_open_files(devices: Devices) -> No
     assert soft == min(DESCRIPTORS, hard)
 
 
+@pytest.mark.usefixtures("large_shares")
 async def test_an_edited_file_is_not_served_any_more(devices: Devices, tmp_path: Path) -> None:
     source = random_file(tmp_path / "hull.bin", 900_000)
     ada, ben = await devices.add("ada"), await devices.add("ben")
@@ -208,6 +210,8 @@ async def test_an_edited_file_is_not_served_any_more(devices: Devices, tmp_path:
     source.write_bytes(os.urandom(900_000))
     getting = asyncio.create_task(ben.get("boats/hull.bin", tmp_path / "there"))
     await ada.until_transfers(lambda rows: [row.state for row in rows] == [State.CHANGED])
+    (row,) = await ben.until_transfers(lambda rows: rows and rows[0].reason_code in NO_SOURCE_CODES)
+    assert row.done_bytes == 0
     assert not (tmp_path / "there/hull.bin").exists()
     getting.cancel()
     await asyncio.gather(getting, return_exceptions=True)
