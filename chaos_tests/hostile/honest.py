@@ -159,11 +159,12 @@ class HonestUsers:
     async def authorize(self, device: Device) -> Credentials:
         """Return a device's credentials once Ana's peer has accepted them."""
         credentials = await device.authorize(GROUP, self._ca)
-        await self._until_status(credentials, 200)
+        await self.until_served(credentials)
         return credentials
 
-    async def is_served(self, credentials: Credentials) -> bool:
-        return await credentials.request_piece(self._http, self.seeder) == 200
+    async def until_served(self, credentials: Credentials) -> None:
+        """Wait until Ana's peer sends a piece. It may first defer the request, to give another peer a head start."""
+        await self._until_status(credentials, 200)
 
     async def until_denied(self, credentials: Credentials) -> None:
         await self._until_status(credentials, 403)
