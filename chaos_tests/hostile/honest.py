@@ -159,12 +159,18 @@ class HonestUsers:
     async def authorize(self, device: Device) -> Credentials:
         """Return a device's credentials once Ana's peer has accepted them."""
         credentials = await device.authorize(GROUP, self._ca)
-        await self.until_served(credentials)
+        await self._until_status(credentials, 200)
         return credentials
 
-    async def until_served(self, credentials: Credentials) -> None:
-        """Wait until Ana's peer sends a piece. It may first defer the request, to give another peer a head start."""
-        await self._until_status(credentials, 200)
+    async def assert_served(self, credentials: Credentials) -> None:
+        """Check that Ana's peer sends a piece. It may first respond with 429, to give another peer a head start."""
+
+        async def is_served() -> bool:
+            status = await credentials.request_piece(self._http, self.seeder)
+            assert status in (200, 429), f"the seeder responded with {status}"
+            return status == 200
+
+        await until(is_served, STUCK_SECONDS, "the seeder sends a piece", poll_seconds=POLL_SECONDS)
 
     async def until_denied(self, credentials: Credentials) -> None:
         await self._until_status(credentials, 403)

@@ -158,8 +158,8 @@ class Scenario:
         """Revoke the leaked key and remove the hostile member, and check that both lose access."""
         users, (key_credentials, member_credentials) = self._users, self._stolen
         assert not any(tally.denied for tally in self._read_tallies().values()), self._read_tallies()
-        await users.until_served(key_credentials)
-        await users.until_served(member_credentials)
+        await users.assert_served(key_credentials)
+        await users.assert_served(member_credentials)
         start = time.monotonic()
         await asyncio.to_thread(users.ana.keys.revoke, GROUP, "leaked")
         await users.until_denied(key_credentials)
