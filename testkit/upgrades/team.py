@@ -260,7 +260,8 @@ class Team:
         line = f"runs Trimaran {minor_release}"
 
         def has_connected() -> bool:
-            if line in (upgraded.home / DAEMON_LOG).read_text():
+            # From 1.1 on, the log also has the connections from before the upgrade.
+            if line in (upgraded.home / DAEMON_LOG).read_text().rpartition("the daemon of Trimaran")[2]:
                 return True
             self.exchange_files()
             return False

@@ -31,7 +31,8 @@ def test_the_relay_and_netcheck_work_in_a_mixed_team(
         assert [source["path"] for source in transfer(sharer, downloader)["sources"]] == ["relayed"]
         checked = downloader.run("netcheck", sharer.home.name)
         assert checked.returncode == 0, checked.stdout
-        assert ("no test data" in checked.stdout) == (sharer.python is not None)
+        lacks_test_data = sharer.python is not None and released.version == "1.0.0"
+        assert ("no test data" in checked.stdout) == lacks_test_data
 
 
 @pytest.mark.long
