@@ -8,7 +8,7 @@ from typing import Final
 
 from cluster.api import types as t
 from peer.home.records import FolderConfig, PathIssue, WorkingCopy
-from peer.paths import path_in_share
+from peer.paths import covering_path, path_in_share
 from peer.sync.planning.situation import (
     Presence,
     Situation,
@@ -49,6 +49,11 @@ def idle_status(situation: Situation) -> Status:
         return status
     if folder is None:
         return UP_TO_DATE
+    # A change cannot be published while this device skips the group's entry at the same path.
+    for path in sorted(disk.changes) if folder.publishes and copy.issues else ():
+        if skipped := covering_path(path, copy.issues):
+            message = f"{path} is not published, because the group's {path_in_share(skipped)} is skipped here"
+            return Status(SyncState.BLOCKED, "local-changes", f"{message}: {copy.issues[skipped].message}")
     if folder.publishes and (disk.busy or disk.changes):
         return Status(
             SyncState.WAITING,

@@ -111,7 +111,11 @@ class ChangePublisher:
             self._capturer.capture_later(live.copy, written, version.version)
         live.local.restart_timeouts(updates, time.monotonic())
         live.local.note_left_out(changes.keys() - updates.keys(), time.monotonic())
-        await self._scanner.scan(live, live.local.forget_published(updates))
+        rescanned = live.local.forget_published(updates)
+        # A directory that is gone keeps its row while there are rows below it. No change would remove the excluded ones.
+        if changes.keys() - updates.keys():
+            await self._copies.forget_excluded_deletions(live, folder)
+        await self._scanner.scan(live, rescanned)
 
     def _without_moves(self, copy: WorkingCopy, updates: RowChanges) -> RowChanges:
         """Return the new rows, except those of moved files, which a snapshot would copy. Blocks."""
