@@ -2,8 +2,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections import defaultdict
-from collections.abc import Callable, Iterable, Sequence
 from contextlib import nullcontext, suppress
 from pathlib import Path
 
@@ -12,7 +10,6 @@ from msgspec.structs import replace
 from cluster.api import types as t
 from peer.errors import require_valid_name
 from peer.manifest import Entry, FileEntry, FolderEntry, Manifest
-from peer.paths import base_name, parent_of
 from peer.rpc.host import Host, handles
 from peer.rpc.shares.conflicts import change_files, keeping_private
 from peer.rpc.shares.files import show_file
@@ -22,6 +19,7 @@ from peer.storage.index import TrashRow
 from peer.storage.trash import ID_CHARS, Trash, location, may_hold_links
 from peer.storage.unsafe_paths import first_unsafe_new_path, has_unsafe_name
 from peer.sync.change_log import log_paths
+from peer.sync.planning.deletions import Fingerprint, pair_moved
 from state_machine import commands as c
 from state_machine.schema.timestamps import rfc3339
 from trimaran import reports as r
@@ -126,11 +124,12 @@ def differences(old: Manifest, new: Manifest, name: str, within: str = "") -> li
 
     before, after = leaves(old, new), leaves(new, old)
     removed = before.keys() - after.keys()
-    renames = _renames(
-        (before[path] for path in sorted(removed)),
-        [after[path] for path in sorted(after.keys() - before.keys())],
+    moves = pair_moved(
+        {path: Fingerprint.of_entry(before[path]) for path in removed if size(before[path])},
+        {path: Fingerprint.of_entry(after[path]) for path in after.keys() - before.keys()},
     )
-    removed.difference_update(renames.values())
+    renames = {path: old_path for old_path, path in moves.items()}
+    removed.difference_update(moves)
     found = []
     for path, now in sorted(after.items()):
         was, old_path = before.get(path), renames.get(path)
@@ -145,33 +144,6 @@ def differences(old: Manifest, new: Manifest, name: str, within: str = "") -> li
         )
     found += [r.Difference(path=path, change="removed", old_bytes=size(before[path])) for path in removed]
     return sorted(found, key=lambda difference: difference.path)
-
-
-def _renames(removed: Iterable[Entry], added: Sequence[Entry]) -> dict[str, str]:
-    """Return the old path of each added file that has the content of a removed one.
-
-    Among files with the same content, those that have more in common are paired first. A rename keeps the
-    modification time, and usually the name or the directory.
-    """
-    sources = {entry.path: entry for entry in removed if isinstance(entry, FileEntry) and entry.size_bytes}
-    renames: dict[str, str] = {}
-    likenesses: tuple[Callable[[FileEntry], object], ...] = (
-        lambda file: (file.mtime_ns, base_name(file.path)),
-        lambda file: (file.mtime_ns, parent_of(file.path)),
-        lambda file: file.mtime_ns,
-        lambda file: base_name(file.path),
-        lambda file: None,
-    )
-    for likeness in likenesses:
-        candidates = defaultdict(list)
-        for source in reversed(sources.values()):
-            candidates[source.file_hash, likeness(source)].append(source.path)
-        for entry in added if sources else ():
-            if not isinstance(entry, FileEntry) or entry.path in renames:
-                continue
-            if paths := candidates.get((entry.file_hash, likeness(entry))):
-                renames[entry.path] = sources.pop(paths.pop()).path
-    return renames
 
 
 async def find_trash(host: Host, below: Path | None) -> tuple[Trash, list[TrashRow]]:

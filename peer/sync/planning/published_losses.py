@@ -6,6 +6,7 @@ from collections.abc import Collection, Iterator, Mapping
 
 from peer.home.records import PublishedLoss
 from peer.manifest import Entry, FileEntry, FolderEntry, Manifest
+from peer.sync.planning.deletions import entry_changes, fingerprints, pair_moved
 
 
 def state_of(entry: Entry | None) -> bytes:
@@ -19,19 +20,14 @@ def state_of(entry: Entry | None) -> bytes:
 
 def losses_between(
     parent: Manifest, manifest: Manifest, reverted_paths: Collection[str]
-) -> Iterator[tuple[str, PublishedLoss]]:
-    """Yield the paths that a version has deleted, emptied or reverted. A move is no loss."""
-    added = manifest.entries_not_in(parent)
-    arrived = {state_of(entry) for entry in added.values()}
+) -> Iterator[tuple[Entry, PublishedLoss]]:
+    """Yield the entries that a version has deleted, emptied or reverted. A move is no loss."""
+    deleted, written = entry_changes(parent, manifest).deleted, manifest.entries_not_in(parent)
     for path, old in parent.entries_not_in(manifest).items():
-        new = added.get(path)
-        if new is None:
-            is_lost = not manifest.has_path(path) and state_of(old) not in arrived
-        else:
-            is_emptied = isinstance(new, FileEntry) and not new.size_bytes and state_of(new) != state_of(old)
-            is_lost = is_emptied or path in reverted_paths
-        if is_lost:
-            yield path, PublishedLoss(state_of(old), state_of(new))
+        new = written.get(path)
+        is_emptied = isinstance(new, FileEntry) and not new.size_bytes and state_of(new) != state_of(old)
+        if path in deleted or is_emptied or (new is not None and path in reverted_paths):
+            yield old, PublishedLoss(state_of(old), state_of(new))
 
 
 def with_later_loss(earlier: PublishedLoss | None, later: PublishedLoss) -> PublishedLoss:
@@ -48,14 +44,17 @@ def unchanged_in(manifest: Manifest, losses: Mapping[str, PublishedLoss]) -> dic
     }
 
 
-def without_moves(
-    losses: Mapping[str, PublishedLoss], earlier: Manifest, later: Manifest
-) -> dict[str, PublishedLoss]:
-    """Drop the deleted files that have arrived at a new path, because the halves of a move can be in two versions."""
-    added = later.entries_not_in(earlier).items()
-    arrived = {
-        entry.file_hash
-        for path, entry in added
-        if isinstance(entry, FileEntry) and entry.size_bytes and not earlier.has_path(path)
+def moved_across_versions(deleted: Mapping[str, Entry], earlier: Manifest, later: Manifest) -> set[str]:
+    """Return those `deleted` paths whose files are at a new path in `later`. The halves of a move can be in two versions."""
+    added = {
+        path: entry for path, entry in later.entries_not_in(earlier).items() if not earlier.has_path(path)
     }
-    return {path: loss for path, loss in losses.items() if loss.after or loss.before not in arrived}
+    # A file that has moved within one version has used up its new path.
+    others = {
+        path: entry
+        for path, entry in earlier.entries_not_in(later).items()
+        if path not in deleted and not later.has_path(path)
+    }
+    for destination in pair_moved(fingerprints(others), fingerprints(added)).values():
+        del added[destination]
+    return set(pair_moved(fingerprints(deleted), fingerprints(added)))

@@ -19,13 +19,18 @@ from dataclasses import dataclass
 from msgspec.structs import replace
 
 from peer.home.records import FolderConfig, HeldChange, LossyVersion, PublishedLoss, Tally, WorkingCopy
-from peer.manifest import Manifest
+from peer.manifest import Entry, Manifest
 from peer.paths import parent_of, path_in_share, with_ancestors
 from peer.sharing.offers import Offers
 from peer.storage.index import Row, RowChanges
 from peer.storage.store import Store
 from peer.sync.planning.losses import is_mass_loss, is_mass_revert, recent_tallies
-from peer.sync.planning.published_losses import losses_between, unchanged_in, with_later_loss, without_moves
+from peer.sync.planning.published_losses import (
+    losses_between,
+    moved_across_versions,
+    unchanged_in,
+    with_later_loss,
+)
 from peer.sync.scan.scanner import Scanner
 from peer.sync.state import transitions
 from peer.sync.state.copies import WorkingCopies
@@ -164,16 +169,22 @@ class LossGuard:
     def _published_losses(self, copy: WorkingCopy) -> dict[str, PublishedLoss]:
         """Return the losses that this device has published within the window, and that the base still has. Blocks."""
         losses, first_parent = dict(copy.published_losses), None
+        deleted: dict[str, Entry] = {}
         for tally in recent_tallies(copy.tallies, int(time.time() // 60)):
             for version in tally.versions:
                 parent = self._store.manifest(version.parent_manifest_id)
                 if parent is not None and (manifest := self._store.manifest(version.manifest_id)):
                     first_parent = first_parent or parent
-                    for path, loss in losses_between(parent, manifest, version.reverted_paths):
-                        losses[path] = with_later_loss(losses.get(path), loss)
+                    for old, loss in losses_between(parent, manifest, version.reverted_paths):
+                        losses[old.path] = with_later_loss(losses.get(old.path), loss)
+                        deleted.pop(old.path, None)
+                        # A file that had lost its content before it disappeared has not merely moved.
+                        if not loss.after and losses[old.path] == loss:
+                            deleted[old.path] = old
         base = self._store.manifest(copy.base.manifest_id) if copy.base else None
         if base is not None and first_parent is not None:
-            losses = without_moves(losses, first_parent, base)
+            for path in moved_across_versions(deleted, first_parent, base):
+                del losses[path]
         return unchanged_in(base, losses) if base else losses
 
 

@@ -264,7 +264,7 @@ def forget_published_losses(copy: WorkingCopy, paths: Container[str]) -> Working
 def add_tally(copy: WorkingCopy, tally: Tally) -> WorkingCopy:
     tallies = recent_tallies(copy.tallies, tally.minute)
     if tallies and tallies[-1].minute == tally.minute:
-        tally += tallies.pop()
+        tally = tallies.pop() + tally
     return replace(copy, tallies=(*tallies, tally))
 
 
