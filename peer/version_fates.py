@@ -111,6 +111,12 @@ def was_removed_before_restore(version: t.FileView, history: Iterable[t.FileView
     return any(_was_published_after(listed, version) for listed in history)
 
 
+def continues_lost_share(share: t.FileView, lost: t.FileView) -> bool:
+    """Whether a share has the history of a lost one, and an owner who was allowed to change that one."""
+    first_stamp = lost.lineage.ranges[0][0]
+    return first_stamp in share.lineage and (lost.editors == "all" or share.owner == lost.owner)
+
+
 def _was_published_after(version: t.FileView, earlier: t.FileView) -> bool:
     """Whether the trackers provably knew of `earlier` when they accepted `version`.
 

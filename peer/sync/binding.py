@@ -29,7 +29,7 @@ from peer.sync.state import folder_settings, transitions
 from peer.sync.state.copies import WorkingCopies
 from peer.sync.state.live_copy import LiveCopy, Transition
 from peer.tracker.agent import TrackerAgent
-from peer.version_fates import version_key
+from peer.version_fates import continues_lost_share, version_key
 from trimaran.errors import ConflictError
 
 
@@ -93,7 +93,7 @@ class Binder:
             await self._divergent.merge(
                 live, situation, MergeVersions(0, version_key(base), version_key(base))
             )
-        elif base is not None and _continues(other, base):
+        elif base is not None and continues_lost_share(other, base):
             await self._commit(live, {}, partial(transitions.continue_lost_share, share_id=other.share_id))
         else:
             await asyncio.to_thread(reject_withdrawn_files, index, copy)
@@ -150,9 +150,3 @@ class Binder:
         await live.in_thread(save)
         await self._copies.release(copy.group, previous_share_id)
         await self._offers.refresh(copy.group, head.share_id)
-
-
-def _continues(share: t.FileView, lost: t.FileView) -> bool:
-    """Whether a share has the history of a lost one, and an owner who was allowed to change that one."""
-    first_stamp = lost.lineage.ranges[0][0]
-    return first_stamp in share.lineage and (lost.editors == "all" or share.owner == lost.owner)

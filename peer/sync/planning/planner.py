@@ -60,6 +60,7 @@ from peer.sync.planning.versions import (
     is_rollback,
     target_version,
 )
+from peer.version_fates import continues_lost_share
 from state_machine.schema.names import is_key_user
 from trimaran.formatting import format_user
 from trimaran.hints import command_line
@@ -345,6 +346,8 @@ def _without_share(situation: Situation, folder: FolderConfig) -> Candidates:
         successor = situation.view.by_name(copy.name)
         rejection = _why_not_followed(situation, successor) if successor is not None else None
         yield rejection or Recreate()
+    elif not copy.is_removed and other and copy.base and continues_lost_share(other, copy.base):
+        yield Recreate()
     elif other is not None and not is_rollback(situation, other):
         yield SetAside(other.share_id)
     elif not copy.is_removed:

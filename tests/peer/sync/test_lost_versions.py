@@ -667,6 +667,23 @@ async def test_a_lost_share_comes_back_with_its_editors_and_does_not_roll_a_mirr
     assert read(directory_of(server)) == {"plan": b"tuesday"}
 
 
+async def test_a_group_folder_continues_with_a_lost_share_that_is_created_again(devices: Devices) -> None:
+    ana, server = await devices.add("ana"), await devices.add("server")
+    snapshot, crew = devices.trackers.snapshot(), devices.directory / "crew"
+    await ana.sync.add(SHARE, write(directory_of(ana), plan="monday"))
+    await server.sync.add("boats", crew)
+    entry = crew / SHARE.partition("/")[2]
+    await arrives(entry / "plan", "monday")
+    await server.stop()
+    write(entry, private="private")
+    devices.trackers.restore(snapshot)
+    await eventually(lambda: ana.ls("boats"), bool)
+    await edit(ana, plan="tuesday")
+    await server.start()
+    await arrives(entry / "plan", "tuesday")
+    assert read(crew) == {f"{entry.name}/plan": b"tuesday", f"{entry.name}/private": b"private"}
+
+
 async def test_a_lost_share_that_a_partial_copy_recreates_is_merged_with_later_work(devices: Devices) -> None:
     ana, ben = await devices.add("ana"), await devices.add("ben")
     snapshot = devices.trackers.snapshot()
