@@ -12,7 +12,7 @@ from __future__ import annotations
 import heapq
 import logging
 import os
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Collection, Container, Mapping
 from typing import Final
 
@@ -40,17 +40,30 @@ def log_paths(
     logger = routine_log if is_routine else log
     if not paths or not logger.isEnabledFor(level):
         return
-    names = list(
-        map(repr, heapq.nsmallest(ROUTINE_PATHS_NAMED_MAX if is_routine else PATHS_NAMED_MAX, paths))
-    )
-    while len(names) > 1 and sum(map(len, names)) > NAMES_CHARS_MAX:
-        names.pop()
+    names_max = ROUTINE_PATHS_NAMED_MAX if is_routine else PATHS_NAMED_MAX
+    names = _within_limit(list(map(repr, heapq.nsmallest(names_max, paths))))
     named = ", ".join(names)
     if len(paths) > len(names):
-        # The first and the last path have no common directory that the paths between them lack.
-        directory = os.path.commonpath([min(paths), max(paths)])
-        named += f" and {len(paths) - len(names)} more in {directory!r}"
+        named += f" and {len(paths) - len(names)} more in {_top_directories(paths, names_max)}"
     logger.log(level, "%s: %s: %s", subject, event.replace("{}", format_count(len(paths), "path"), 1), named)
+
+
+def _top_directories(paths: Collection[str], names_max: int) -> str:
+    """Name the common directory of some paths, and its subdirectories that have the most of them, with their counts."""
+    # The first and the last path have no common directory that the paths between them lack.
+    common = os.path.commonpath([min(paths), max(paths)])
+    below = (path.removeprefix(common).lstrip("/").partition("/") for path in paths)
+    counts = Counter(name for name, separator, _ in below if separator)
+    names = _within_limit([f"{name!r}: {count}" for name, count in counts.most_common(names_max)])
+    if len(names) < len(counts):
+        names.append(f"{len(counts) - len(names)} more")
+    return f"{common!r} (by directory: {', '.join(names)})" if names else repr(common)
+
+
+def _within_limit(names: list[str]) -> list[str]:
+    while len(names) > 1 and sum(map(len, names)) > NAMES_CHARS_MAX:
+        names.pop()
+    return names
 
 
 def subject_of(copy: WorkingCopy, version: str = "") -> str:
