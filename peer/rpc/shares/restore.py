@@ -347,9 +347,7 @@ async def collect_entries(
 ) -> None:
     """Collect the content of entries that a version has at or below `path`. Raises like `_collect`."""
     with _suggesting_available_version(history, version.version, path):
-        source = await _best_source(
-            engine, history, version, await engine.downloads.manifest_of(version), path
-        )
+        source = await _best_source(engine, history, version, path, _file_hashes(entries))
         await _collect(engine, source, _file_hashes(entries))
 
 
@@ -418,16 +416,19 @@ async def _publish_edit(
 
 
 async def _best_source(
-    engine: Engine, history: Sequence[t.FileView], version: t.FileView, manifest: Manifest, path: str
+    engine: Engine, history: Sequence[t.FileView], version: t.FileView, path: str, wanted: set[bytes]
 ) -> t.FileView:
-    """Return a seeded version that has `path` as `version` does, or else `version`, whose manifest is given.
+    """Return a seeded version that has the `wanted` files below `path` as `version` does, or else `version`.
 
     A device serves a file only in the swarms of the versions that it has received.
     """
+    manifest = await engine.downloads.manifest_of(version)
     for other in (version, *reversed(history)):
         saved = await engine.downloads.saved_manifest(other) if other.seeders else None
-        if saved and not await asyncio.to_thread(manifest.entries_not_in, saved, path):
-            return other
+        if saved is not None:
+            lacking = await asyncio.to_thread(manifest.entries_not_in, saved, path)
+            if wanted.isdisjoint(_file_hashes(list(lacking.values()))):
+                return other
     return version
 
 

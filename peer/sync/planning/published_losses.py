@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 
 from peer.home.records import PublishedLoss
 from peer.manifest import Entry, FileEntry, FolderEntry, Manifest
@@ -44,8 +44,24 @@ def unchanged_in(manifest: Manifest, losses: Mapping[str, PublishedLoss]) -> dic
     }
 
 
-def moved_across_versions(deleted: Mapping[str, Entry], earlier: Manifest, later: Manifest) -> set[str]:
-    """Return those `deleted` paths whose files are at a new path in `later`. The halves of a move can be in two versions."""
+def moved_across_versions(deleted: Iterable[tuple[Entry, Manifest]], later: Manifest) -> set[str]:
+    """Return the paths of the deleted entries that are at a new path in `later`. A move can take two versions.
+
+    `deleted` has each entry with the last manifest that had it, oldest first. A path is new if the manifest lacks it
+    from which that content was first deleted.
+    """
+    first_manifests: dict[bytes, Manifest] = {}
+    by_manifest: dict[str, dict[str, Entry]] = {}
+    for entry, manifest in deleted:
+        first = first_manifests.setdefault(state_of(entry), manifest)
+        by_manifest.setdefault(first.id, {})[entry.path] = entry
+    manifests = {manifest.id: manifest for manifest in first_manifests.values()}
+    return {
+        path for key, entries in by_manifest.items() for path in _moved_since(entries, manifests[key], later)
+    }
+
+
+def _moved_since(deleted: Mapping[str, Entry], earlier: Manifest, later: Manifest) -> set[str]:
     added = {
         path: entry for path, entry in later.entries_not_in(earlier).items() if not earlier.has_path(path)
     }

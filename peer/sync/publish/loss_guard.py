@@ -168,24 +168,28 @@ class LossGuard:
 
     def _published_losses(self, copy: WorkingCopy) -> dict[str, PublishedLoss]:
         """Return the losses that this device has published within the window, and that the base still has. Blocks."""
-        losses, first_parent = dict(copy.published_losses), None
-        deleted: dict[str, Entry] = {}
+        losses = dict(copy.published_losses)
+        deleted: dict[str, tuple[Entry, Manifest]] = {}
         for tally in recent_tallies(copy.tallies, int(time.time() // 60)):
             for version in tally.versions:
                 parent = self._store.manifest(version.parent_manifest_id)
                 if parent is not None and (manifest := self._store.manifest(version.manifest_id)):
-                    first_parent = first_parent or parent
                     for old, loss in losses_between(parent, manifest, version.reverted_paths):
                         losses[old.path] = with_later_loss(losses.get(old.path), loss)
                         deleted.pop(old.path, None)
                         # A file that had lost its content before it disappeared has not merely moved.
                         if not loss.after and losses[old.path] == loss:
-                            deleted[old.path] = old
+                            deleted[old.path] = old, parent
         base = self._store.manifest(copy.base.manifest_id) if copy.base else None
-        if base is not None and first_parent is not None:
-            for path in moved_across_versions(deleted, first_parent, base):
-                del losses[path]
-        return unchanged_in(base, losses) if base else losses
+        if base is None:
+            return losses
+        for path in moved_across_versions(deleted.values(), base):
+            del losses[path]
+        return unchanged_in(base, losses)
+
+
+def _is_unanswered_loss(change: HeldChange) -> bool:
+    return not change.is_confirmed and not change.is_earlier
 
 
 def _older_files(old: Mapping[str, Row], new: RowChanges) -> dict[str, Row]:

@@ -21,8 +21,8 @@ def folder(**contents: bytes) -> Manifest:
 
 
 def lost_paths(first: Manifest, second: Manifest, last: Manifest) -> set[str]:
-    deleted = {entry.path: entry for entry, _ in losses_between(first, second, ())}
-    return deleted.keys() - moved_across_versions(deleted, first, last)
+    deleted = [(entry, first) for entry, _ in losses_between(first, second, ())]
+    return {entry.path for entry, _ in deleted} - moved_across_versions(deleted, last)
 
 
 def test_a_move_is_no_loss_even_if_its_halves_are_in_two_versions() -> None:
@@ -36,6 +36,12 @@ def test_one_new_file_excuses_only_one_deletion() -> None:
     first, moved = folder(one=b"x", two=b"x", three=b"x"), folder(new=b"x")
     assert len(lost_paths(first, moved, moved)) == 2
     assert len(lost_paths(first, folder(), moved)) == 2
+
+
+def test_a_copy_that_was_there_before_a_deletion_does_not_excuse_it() -> None:
+    first, second, last = folder(other=b"o"), folder(one=b"x", two=b"x"), folder(two=b"x")
+    deleted = [(first.files[0], first), (second.files[0], second)]
+    assert moved_across_versions(deleted, last) == set()
 
 
 async def sync_two(devices: Devices, tmp_path: Path, files: dict[str, str]) -> tuple[Device, Path, Path]:
