@@ -26,6 +26,7 @@ from peer.sync.commands.folders import Folders
 from peer.sync.commands.gets import Gets
 from peer.sync.commands.shares import Shares
 from peer.sync.exec_hooks.hooks import Hooks
+from peer.sync.large_deletions import LargeDeletions
 from peer.sync.planning import situation as s
 from peer.sync.publish.capture import Capturer
 from peer.sync.publish.changes import ChangePublisher
@@ -92,6 +93,7 @@ class SyncEngine:
         self._top_level = top_level = TopLevel(agent, copies, scanner)
         self.deselection = Deselection(store, trash, scanner)
 
+        large_deletions = LargeDeletions(store, downloads, copies, tasks)
         receiver = Receiver(
             store,
             downloads,
@@ -101,11 +103,13 @@ class SyncEngine:
             FileFetcher(store, offers, copies),
             Checker(space, hooks),
             Placer(agent, store, trash, space, offers, copies, scanner, file_threads),
+            large_deletions,
         )
 
         capturer = Capturer(store, history, file_threads, tasks)
         hashing = Hashing(store, capturer, file_threads)
-        sender = VersionSender(agent, store, offers, copies, scanner)
+        sender = VersionSender(agent, store, offers, copies, scanner, large_deletions)
+        self.consent_guard = consent_guard = ConsentGuard(agent, store, copies, scanner, hashing)
         publisher = ChangePublisher(
             store,
             downloads,

@@ -171,6 +171,19 @@ class Question(FrozenStruct):
     published_count: int = 0
 
 
+class Deletion(FrozenStruct):
+    """A deletion of 100 or more files that a synced folder has applied within the last day."""
+
+    name: str  # The share's name.
+    versions: (
+        str  # The versions that deleted the files, as "N" or "N-M". `restore` takes this as `deleted_in`.
+    )
+    authors: list[str]  # There are several only if no device has sent the manifests that tell them apart.
+    count: int
+    message: str
+    restore_command: str
+
+
 class SyncFolder(FolderOptions, FolderKind):
     """A synced folder: its options, how many shares are up to date or pending, and which are skipped."""
 
@@ -187,6 +200,7 @@ class SyncFolder(FolderOptions, FolderKind):
     skipped: list[SkippedShare] = []
     conflicts: list[Conflict] = []  # Conflict copies, and paths that cannot be received or published.
     questions: list[Question] = []  # At most one of each kind.
+    deletions: list[Deletion] = []  # They do not affect the state.
     ignored: list[Conflict] = []  # Up to 100 paths that are skipped on purpose. They do not affect the state.
     unpublished: list[str] = []  # Up to 100 paths with local changes that the group does not have.
     missing: list[str] = []  # Up to 100 paths that are being downloaded.

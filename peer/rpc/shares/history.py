@@ -182,17 +182,20 @@ async def deleted_files(host: Host, shared: str) -> r.DeletedFiles:
 
 
 async def last_states(
-    engine: Engine, versions: Sequence[t.FileView], head: Manifest, path: str
+    engine: Engine, versions: Sequence[t.FileView], head: Manifest, path: str, deleted_in: range | None
 ) -> tuple[dict[int, list[Entry]], list[str]]:
     """Return the last state of each entry that was deleted at or below a path, by version number, and warnings.
 
     An entry is left out if its place is taken, either in `head` or by an entry that was deleted later.
+    `deleted_in` has the numbers of the versions whose deletions count, or is None for all.
     """
     warnings = await _fetch_manifests(engine, versions)
 
     def find() -> dict[int, list[Entry]]:
         deleted = []
         for step in _steps(engine, versions, path):
+            if deleted_in is not None and step.version.version not in deleted_in:
+                continue
             if step.previous and (old := engine.store.manifest(step.previous.manifest_id)):
                 removed = (change.path for change in step.changes if change.change == "removed")
                 deleted += [(step.previous.version, old.entry_at(inner)[0]) for inner in removed]

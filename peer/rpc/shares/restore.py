@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import re
 from collections.abc import Container, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from itertools import chain, pairwise
@@ -126,14 +127,17 @@ async def restore(
     message: str,
     file_id: Count | None,
     orphaned: bool,
+    deleted_in: str,
 ) -> t.FileView | r.RestoredFile:
     group, typed_name, path = parse_path_in_group(shared)
     name, number = split_version(typed_name)
     if previous and number is not None:
         raise usage_error("Specify either NAME@N or --previous. Nothing was restored.")
     is_plain = number is None and not (previous or orphaned or file_id is not None)
-    if is_plain and (path or await _is_only_a_listed_folder(host, group, name)):
-        return await _undelete(host, group, name, path, message)
+    if deleted_in and not is_plain:
+        raise usage_error("--deleted-in takes no other version. Nothing was restored.")
+    if is_plain and (path or deleted_in or await _is_only_a_listed_folder(host, group, name)):
+        return await _undelete(host, group, name, path, message, _parse_versions(deleted_in))
     if number is None and path:
         number = await _earlier_state(host, f"{group}/{name}", path)
     elif previous:
@@ -313,15 +317,39 @@ async def _is_only_a_listed_folder(host: Host, group: str, name: str) -> bool:
         return False
 
 
-async def _undelete(host: Host, group: str, name: str, path: str, message: str) -> r.RestoredFile:
-    """Bring back a deleted file, or every file that was deleted from a directory, each in its last state."""
+def _parse_versions(text: str) -> range | None:
+    """Return the version numbers "N" or "N-M", or None for "". Raises `UsageError`."""
+    if not text:
+        return None
+    match = re.fullmatch(r"([0-9]{1,18})(?:-([0-9]{1,18}))?", text)
+    numbers = range(int(match[1]), int(match[2] or match[1]) + 1) if match else None
+    if not numbers:
+        raise usage_error(
+            f"{text!r} is not a version, such as 14, or a range, such as 14-16. Nothing was restored."
+        )
+    return numbers
+
+
+async def _undelete(
+    host: Host, group: str, name: str, path: str, message: str, deleted_in: range | None
+) -> r.RestoredFile:
+    """Bring back a deleted file, or every file that was deleted from a directory, each in its last state.
+
+    With `deleted_in`, only the deletions of those versions are undone.
+    """
     check_message(message)
     await announce_all_versions(host, group, name)
     engine, history = await host.engine(), await read_history(host, group, name)
+    if deleted_in is not None and all(version.version not in deleted_in for version in history):
+        raise NotFoundError(
+            f"The history of {group}/{name} has no version {deleted_in.start}. Nothing was restored.",
+            code="not-found",
+            hint=f"To list the versions: {command_line('log', f'{group}/{name}')}",
+        )
     head = await engine.downloads.fetch_manifest(history[-1], engine.timings.give_up_seconds)
-    states, warnings = await last_states(engine, history, head, path)
+    states, warnings = await last_states(engine, history, head, path, deleted_in)
     if not states:
-        if path and (head.find(path) or not head.has_path(path)):
+        if path and deleted_in is None and (head.find(path) or not head.has_path(path)):
             raise _version_required(f"{group}/{name}", path)
         return convert_struct(history[-1], r.RestoredFile, is_unchanged=True, warnings=warnings)
     sources = [version for version in history if version.version in states]

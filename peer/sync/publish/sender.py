@@ -28,6 +28,7 @@ from peer.storage.staging import sync_new_files
 from peer.storage.store import Store
 from peer.sync import errors
 from peer.sync.change_log import log_publish, routine_log, subject_of
+from peer.sync.large_deletions import LargeDeletions
 from peer.sync.planning import next_version
 from peer.sync.planning.situation import Confirm, Resend, Situation
 from peer.sync.publish.retention import Retention
@@ -54,6 +55,7 @@ class VersionSender:
     _offers: Offers
     _copies: WorkingCopies
     _scanner: Scanner
+    _large_deletions: LargeDeletions
 
     def __post_init__(self) -> None:
         self._retention = Retention(self._store.manifest)
@@ -127,6 +129,7 @@ class VersionSender:
         """
         copy, previous_share_id = live.copy, live.copy.share_id
         live.apply(transitions.accept_publish, version)
+        self._large_deletions.examine_later(live, version)
 
         def save() -> None:
             _log_version(copy, version, updates)

@@ -23,6 +23,7 @@ from peer.storage.index import Signature
 from peer.storage.plan import Policy
 from peer.storage.store import Store
 from peer.sync import errors
+from peer.sync.large_deletions import LargeDeletions
 from peer.sync.planning.situation import Discard, Get, Situation, Update
 from peer.sync.private_paths import require_safe_name
 from peer.sync.receive.check import FINAL_CODES, Checker
@@ -52,6 +53,7 @@ class Receiver:
     _file_fetcher: FileFetcher
     _checker: Checker
     _placer: Placer
+    _large_deletions: LargeDeletions
 
     async def update(self, live: LiveCopy, situation: Situation, step: Update) -> None:
         copy, folder, version = live.copy, situation.folder, situation.version((step.era, step.version_id))
@@ -180,6 +182,7 @@ class Receiver:
         """
         async with download.manifest_in_turn(job.copy.top) as manifest:
             await self._file_fetcher.reuse_unlisted(job, download, manifest)
+            self._large_deletions.examine_later(job.live, job.version)
             # Local changes follow a move only if a scan has found them, and their events may still be on the way.
             if job.policy is Policy.MERGE and (
                 vacated := await asyncio.to_thread(self._merger.vacated_paths, job, manifest)

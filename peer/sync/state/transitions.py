@@ -41,8 +41,10 @@ from msgspec.structs import replace
 
 from cluster.api import types as t
 from peer.home.records import (
+    NOT_PUBLISHING,
     GetRequest,
     HeldChange,
+    LargeDeletion,
     MetadataPlace,
     PathIssue,
     PendingPublish,
@@ -65,6 +67,8 @@ DATABASE_COPIES_MAX: Final = 64
 
 def record_listing(copy: WorkingCopy, head: t.FileView, era: int) -> WorkingCopy:
     """Take over what can change without a new version: the name, the editors, the era and the version's number."""
+    if (copy.name, copy.era) != (head.name, era):
+        copy = replace(copy, large_deletions=())  # Their versions may have other numbers now, or may be lost.
     copy = replace(copy, name=head.name, era=era, is_removed=False)
     if copy.base is None:
         return replace(copy, bound_to=head)
@@ -88,6 +92,7 @@ def bind_to_share(copy: WorkingCopy, head: t.FileView, era: int, *, has_content:
         is_removed=False,
         is_pinned=False,
         is_dismissed=False,
+        large_deletions=(),
     )
     if has_content:
         return replace(copy, base=head)
@@ -266,6 +271,10 @@ def add_tally(copy: WorkingCopy, tally: Tally) -> WorkingCopy:
     if tallies and tallies[-1].minute == tally.minute:
         tally = tallies.pop() + tally
     return replace(copy, tallies=(*tallies, tally))
+
+
+def note_large_deletions(copy: WorkingCopy, deletions: tuple[LargeDeletion, ...]) -> WorkingCopy:
+    return replace(copy, large_deletions=deletions)
 
 
 # --- Publishing ---

@@ -31,7 +31,7 @@ import {
 } from "/sharing.js";
 import { itemOfShare } from "/sources.js";
 import { SyncDialog } from "/selective_sync.js";
-import { SyncState } from "/sync.js";
+import { SyncState, deletionItems } from "/sync.js";
 import { Changes, Trash } from "/trash.js";
 
 const SEARCH_DEBOUNCE_MS = 200;
@@ -158,6 +158,7 @@ export function Group({
       html`<${SyncOffer} group=${group} folders=${files.filter((file) => offers.includes(file.file_id))}
         defaultFolder=${defaultFolder}/>`
     }
+    ${tab === "files" && summarized.flatMap((report) => deletionItems(report, group.role !== "reader"))}
     ${tab === "files" && html`<${UnsharedFiles} group=${group} files=${files} unshared=${unsharedHere}/>`}
     <${Notes} group=${group.name} rows=${rows} problems=${problems}/>
     ${tabContent()}

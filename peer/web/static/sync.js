@@ -123,7 +123,7 @@ export function SyncPanel({ folders, groups, filesOf, unsharedOf, userHome }) {
         folder,
       ) => html`<${SyncedFolder} key=${`${folder.group}${folder.folder}`} folder=${folder} filesOf=${filesOf} userHome=${userHome}
         unshared=${unsharedOf(folder.group).filter(({ path }) => `${path}/`.startsWith(`${folder.folder}/`))}
-        members=${groups.get(folder.group)?.members ?? []}/>`,
+        members=${groups.get(folder.group)?.members ?? []} mayWrite=${groups.get(folder.group)?.role !== "reader"}/>`,
     )}
     ${
       !folders.length &&
@@ -131,7 +131,7 @@ export function SyncPanel({ folders, groups, filesOf, unsharedOf, userHome }) {
     }`;
 }
 
-function SyncedFolder({ folder, members, filesOf, unshared, userHome }) {
+function SyncedFolder({ folder, members, mayWrite, filesOf, unshared, userHome }) {
   const [busy, error, run, clearError] = useAction();
   const [isChoosing, setChoosing] = useState(false);
   const { group, name, folder: path } = folder;
@@ -160,7 +160,7 @@ function SyncedFolder({ folder, members, filesOf, unshared, userHome }) {
         <h2><a href=${folderRoute(group, name && isDirectory ? [name] : [])}><${SafeName}>${name ? `${group} › ${name}` : group}<//></a></h2>
         <p class="quiet">${path.startsWith(`${userHome}/`) ? `~${path.slice(userHome.length)}` : path}</p></div>
       <span role="status"><${SyncState} folders=${[folder]} unshared=${unshared}/></span></div>
-    <${Items} folder=${folder} members=${members}/>
+    <${Items} folder=${folder} members=${members} mayWrite=${mayWrite}/>
     <${Activity} folder=${folder}/>
     ${error && html`<${ErrorNote} error=${error} onClose=${clearError}/>`}
     <div class="row controls"><p class="quiet grow">${SYNC_EFFECTS[folder.mode]}</p>${controls}</div>
@@ -201,7 +201,7 @@ function Activity({ folder }) {
   );
 }
 
-function Items({ folder, members }) {
+function Items({ folder, members, mayWrite }) {
   const [limit, setLimit] = useState(ITEMS_SHOWN);
   const conflicts = conflictsOf(folder);
   const acceptable = folder.ignored.filter(({ code }) => code === "unsafe-path" && !folder.name);
@@ -226,6 +226,7 @@ function Items({ folder, members }) {
     ...folder.questions.map(
       (question) => html`<${Question} key=${question.id} folder=${folder} question=${question}/>`,
     ),
+    ...deletionItems(folder, mayWrite),
     ...copiesByFile(folder).map((copies) =>
       copies.length === 1
         ? html`<${Conflict} key=${copies[0]} folder=${folder} path=${copies[0]} members=${members}/>`
@@ -255,6 +256,21 @@ function Item({ title, answers, onShow, children }) {
     <span class="buttons">${answers.filter(Boolean).map(button)}
       ${onShow && html`<button class="plain" title="Show in folder" aria-label="Show in folder" onClick=${onShow}><${Icon} name="folder"/></button>`}</span>
     ${error && html`<${ErrorNote} error=${error} onClose=${clearError}/>`}</div>`;
+}
+
+/** Return an item for each large deletion that a folder has applied within the last day. */
+export function deletionItems({ group, deletions }, mayWrite) {
+  return deletions.map(({ name, versions, message }) => {
+    const restore = async () => {
+      const { warnings } = await callAction("client.restore", {
+        shared: shareRef({ group, name }),
+        deleted_in: versions,
+      });
+      showToast(warnings[0] ?? "The files are restored.");
+    };
+    return html`<${Item} key=${`${name}@${versions}`} title=${message} answers=${[mayWrite && ["Restore these files", restore]]}>
+      ${!mayWrite && "A member who may write can restore them."}<//>`;
+  });
 }
 
 function Question({ folder, question }) {

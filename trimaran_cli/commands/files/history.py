@@ -197,6 +197,7 @@ def restore(
     /,
     *,
     previous: bool = False,
+    deleted_in: Annotated[str, Parameter(metavar="N")] = "",
     message: Annotated[str, Parameter(alias="-m")] = "",
     file_id: FileId = None,
     orphaned: Orphaned = False,
@@ -224,11 +225,13 @@ def restore(
         trimaran restore crew/model --previous
         trimaran restore crew/model@3 -m "Version 4 fails on long inputs"
         trimaran restore crew/campaign@12/brief.odt
+        trimaran restore crew/campaign --deleted-in 14
         trimaran restore crew/dataset
 
     Args:
         shared: A deleted share, NAME@N or NAME@N/PATH.
         previous: Go back to the version before the current one.
+        deleted_in: Bring back only the files that this version has deleted, or the versions N-M.
         message: With @N or --previous: one line for the history.
     """
     out = common.output
@@ -238,10 +241,14 @@ def restore(
             yes=yes,
         )
     share = common.client.restore(
-        shared, previous=previous, message=message, file_id=file_id, orphaned=orphaned
+        shared, previous=previous, message=message, file_id=file_id, orphaned=orphaned, deleted_in=deleted_in
     )
     if share.is_unchanged and not share.source_version:
         summary = f"Nothing was changed, because the history has no deleted files of {shared}."
+        if deleted_in:
+            summary = (
+                f"Nothing was changed, because {shared} lacks no file that version {deleted_in} deleted."
+            )
     elif share.is_unchanged:
         summary = f"Nothing was changed, because {shared} already has the content of version {share.source_version}."
     elif share.source_version:

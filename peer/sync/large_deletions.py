@@ -1,0 +1,159 @@
+"""Notes the versions that delete many files, so that the status can name them without reading a manifest.
+
+The loss guard asks only if most of a folder is lost. A smaller deletion is published, and every device that applies it
+tells its user for a day.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections import Counter
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Final
+
+from cluster.api import types as t
+from peer.download.downloads import Downloads
+from peer.home.records import LargeDeletion
+from peer.manifest import Manifest
+from peer.storage.store import Store
+from peer.sync.planning.deletions import count_unreplaced, entry_changes, files_among
+from peer.sync.state import transitions
+from peer.sync.state.copies import WorkingCopies
+from peer.sync.state.live_copy import LiveCopy
+from trimaran.errors import TrimaranError
+from trimaran.tasks import TaskSet
+
+log = logging.getLogger("trimaran.peer.sync")
+
+FILES_MIN: Final = 100
+SHOWN_SECONDS: Final = 86_400.0
+NOTED_MAX: Final = 10  # For each working copy.
+SAMPLES_MAX: Final = 10
+DIRECTORIES_MAX: Final = 3
+FETCH_SECONDS: Final = 10.0  # The wait for the manifests of all skipped versions.
+
+
+@dataclass(eq=False)
+class LargeDeletions:
+    _store: Store
+    _downloads: Downloads
+    _copies: WorkingCopies
+    _tasks: TaskSet
+
+    def examine_later(self, live: LiveCopy, version: t.FileView) -> None:
+        """Compare the base with the version that is about to replace it, in the background. Its manifest is saved."""
+        base = live.copy.base
+        if base is None or live.synced_folder is None or base.manifest_id == version.manifest_id:
+            return
+        history = live.view.history(version.share_id) or ()
+        skipped = [
+            listed
+            for listed in history
+            if listed.version_id != version.version_id
+            and version.includes(listed)
+            and not base.includes(listed)
+        ]
+        self._tasks.start(self._examine(live, base, [*skipped, version]))
+
+    async def _examine(self, live: LiveCopy, base: t.FileView, versions: Sequence[t.FileView]) -> None:
+        """Note the deletions in the `versions` that follow a base, and forget those that the last one has undone."""
+        try:
+            earlier = await self._downloads.saved_manifest(base)
+            latest = await self._downloads.saved_manifest(versions[-1])
+            if earlier is None or latest is None:
+                return
+            deleted = await asyncio.to_thread(lambda: files_among(entry_changes(earlier, latest).deleted))
+            found = []
+            if len(deleted) >= FILES_MIN:
+                await self._fetch_manifests(versions[:-1])
+                found = await asyncio.to_thread(list, self._attribute(deleted, earlier, versions))
+            noted = live.copy.large_deletions
+            undone = await asyncio.to_thread(_undone, noted, versions[-1], latest)
+        except OSError as error:
+            log.warning("%s could not be checked for a large deletion: %s", live.copy.label, error.strerror)
+            return
+        if (found or undone) and live.copy.share_id == versions[-1].share_id:
+            kept = [deletion for deletion in live.copy.large_deletions if deletion not in undone]
+            live.apply(transitions.note_large_deletions, _combined(current_deletions([*kept, *found])))
+            await self._copies.save_if_possible(live)
+
+    async def _fetch_manifests(self, versions: Sequence[t.FileView]) -> None:
+        """Fetch the manifests that online peers have. Without one, its version cannot be told apart from the next."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(FETCH_SECONDS):
+                for version in versions:
+                    if await self._downloads.saved_manifest(version) is None:
+                        with suppress(TrimaranError):
+                            await self._downloads.fetch_manifest(version, patience_seconds=0)
+
+    def _attribute(
+        self, deleted: set[str], earlier: Manifest, versions: Sequence[t.FileView]
+    ) -> Iterator[LargeDeletion]:
+        """Yield the large deletions among the `versions` that follow `earlier`, and remove them from `deleted`. Blocks."""
+        unread: list[t.FileView] = []
+        for version in versions:
+            unread.append(version)
+            if (manifest := self._store.manifest(version.manifest_id)) is None:
+                continue
+            changes = entry_changes(earlier, manifest)
+            paths = deleted & changes.deleted.keys()
+            deleted -= paths
+            if count_unreplaced(paths, files_among(changes.added), earlier, manifest) >= FILES_MIN:
+                yield _describe(sorted(paths), unread)
+            earlier, unread = manifest, []
+
+
+def current_deletions(deletions: Collection[LargeDeletion]) -> list[LargeDeletion]:
+    """Return the deletions of the last day. A time far in the future comes from a wrong clock."""
+    return [deletion for deletion in deletions if abs(time.time() - deletion.noted_at) < SHOWN_SECONDS]
+
+
+def _describe(paths: Sequence[str], versions: Sequence[t.FileView]) -> LargeDeletion:
+    directories = Counter(path.partition("/")[0] for path in paths if "/" in path)
+    return LargeDeletion(
+        first_version=versions[0].version,
+        last_version=versions[-1].version,
+        authors=tuple(sorted({version.shared_by for version in versions})),
+        count=len(paths),
+        directories=dict(directories.most_common(DIRECTORIES_MAX)),
+        samples=tuple(paths[:: len(paths) // SAMPLES_MAX][:SAMPLES_MAX]),
+        noted_at=time.time(),
+    )
+
+
+def _undone(noted: Collection[LargeDeletion], version: t.FileView, manifest: Manifest) -> list[LargeDeletion]:
+    return [
+        deletion
+        for deletion in noted
+        if version.version > deletion.last_version and all(map(manifest.has_path, deletion.samples))
+    ]
+
+
+def _combined(deletions: Collection[LargeDeletion]) -> tuple[LargeDeletion, ...]:
+    """Return the latest deletions, in which the consecutive versions of one slow deletion count as one."""
+    combined: list[LargeDeletion] = []
+    for deletion in sorted(deletions, key=lambda deletion: (deletion.first_version, deletion.noted_at)):
+        last = combined[-1] if combined else None
+        if last is not None and deletion.last_version <= last.last_version:
+            continue  # A repeated update has found it again.
+        if last is None or (deletion.first_version, deletion.authors) != (
+            last.last_version + 1,
+            last.authors,
+        ):
+            combined.append(deletion)
+            continue
+        directories = Counter(last.directories) + Counter(deletion.directories)
+        combined[-1] = LargeDeletion(
+            first_version=last.first_version,
+            last_version=deletion.last_version,
+            authors=last.authors,
+            count=last.count + deletion.count,
+            directories=dict(directories.most_common(DIRECTORIES_MAX)),
+            samples=(last.samples + deletion.samples)[::2],
+            noted_at=deletion.noted_at,
+        )
+    return tuple(combined[-NOTED_MAX:])

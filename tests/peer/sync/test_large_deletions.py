@@ -1,0 +1,83 @@
+"""A deletion of many files that stays below the guard's thresholds is visible on every device."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from peer.manifest import FileEntry, Manifest
+from peer.sync import large_deletions
+from peer.sync.planning.deletions import count_unreplaced, entry_changes, files_among
+from testkit.files import arrives, read, write
+from testkit.peers.devices import Devices, fails
+from testkit.waiting import until
+
+SHARE = "boats/work"
+
+
+def files(directory: str, count: int, text: str = "") -> dict[str, str]:
+    return {f"{directory}/{number}": f"{text or directory} {number}" for number in range(count)}
+
+
+def manifest(contents: dict[str, str]) -> Manifest:
+    entries = [FileEntry(path, 1, text.encode().ljust(32)) for path, text in contents.items()]
+    return Manifest.of("folder", entries)
+
+
+@pytest.mark.parametrize(
+    ("later", "count"),
+    [
+        ({}, 5),
+        (files("moved", 5, "old"), 0),
+        (files("moved", 2, "old"), 3),
+        (files("old", 5, "overwritten"), 0),
+        (files("next", 5), 0),
+        (files("kept/new", 5), 5),
+    ],
+    ids=["deleted", "moved", "partly moved", "overwritten", "replaced", "added elsewhere"],
+)
+def test_moves_and_replacements_do_not_count(later: dict[str, str], count: int) -> None:
+    before, after = manifest(files("kept", 1) | files("old", 5)), manifest(files("kept", 1) | later)
+    changes = entry_changes(before, after)
+    assert count_unreplaced(files_among(changes.deleted), files_among(changes.added), before, after) == count
+
+
+@pytest.mark.parametrize("was_away", [False, True])
+async def test_the_status_names_a_large_deletion_until_its_files_are_restored(
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, was_away: bool
+) -> None:
+    ana, ben, cy = [await devices.add(user) for user in ("ana", "ben", "cy")]
+    anas = write(tmp_path / "anas", files("photos", 100) | files("notes", 102), obsolete="obsolete")
+    bens, cys = write(tmp_path / "bens"), write(tmp_path / "cys")
+    for device, path in ((ana, anas), (ben, bens), (cy, cys)):
+        await device.sync.add(SHARE, path, mode="receive-only" if device is cy else "two-way")
+    await until(lambda: read(bens) == read(cys) == read(anas))
+    if was_away:
+        await cy.stop()
+    write(anas, obsolete=None)
+    await until(lambda: not (bens / "obsolete").exists())
+    (bens / "photos").rename(tmp_path / "dragged")
+    await until(lambda: not (anas / "photos").exists())
+    write(anas, {"notes/0": None, "notes/1": "edited"})
+    await arrives(bens / "notes/1", "edited")
+    if was_away:
+        await cy.start()
+
+    for device in (ana, ben, cy):
+        (deletion,) = (await device.until_sync(lambda report: report.deletions)).deletions
+        assert deletion.message == "ben deleted 100 files from boats/work, in photos."
+    assert deletion.restore_command == f"trimaran restore {SHARE} --deleted-in {deletion.versions}"
+    await cy.restart()
+    await cy.until_sync(lambda report: report.deletions == [deletion])
+    with monkeypatch.context() as a_day_later:
+        a_day_later.setattr(large_deletions, "SHOWN_SECONDS", 0)
+        assert (await cy.sync.list())[0].deletions == []
+
+    await fails("usage", ana.restore(SHARE, deleted_in="yesterday"))
+    await fails("not-found", ana.restore(SHARE, deleted_in="99"))
+    expected = read(anas) | {path: text.encode() for path, text in files("photos", 100).items()}
+    await ana.restore(SHARE, deleted_in=deletion.versions)
+    await until(lambda: read(cys) == read(bens) == expected)
+    for device in (ana, ben, cy):
+        await device.until_sync(lambda report: not report.deletions)
