@@ -30,6 +30,7 @@ from peer.sync.large_deletions import LargeDeletions
 from peer.sync.planning import situation as s
 from peer.sync.publish.capture import Capturer
 from peer.sync.publish.changes import ChangePublisher
+from peer.sync.publish.consent_guard import ConsentGuard
 from peer.sync.publish.divergent import DivergentVersions
 from peer.sync.publish.hashing import Hashing
 from peer.sync.publish.loss_guard import LossGuard
@@ -116,6 +117,7 @@ class SyncEngine:
             copies,
             scanner,
             LossGuard(store, offers, copies, scanner),
+            consent_guard,
             capturer,
             hashing,
             sender,
@@ -147,6 +149,7 @@ class SyncEngine:
             s.Discard: receiver.discard,
             s.RunHook: HookRunner(copies, scanner, hooks).run_hook,
             s.Publish: publisher.publish,
+            s.Review: consent_guard.review,
             s.MergeVersions: divergent.merge,
             s.Share: share_publisher.share,
             s.Resend: sender.resend,
@@ -163,7 +166,7 @@ class SyncEngine:
         manifests = ManifestSearch(agent, downloads, copies, tasks)
         self.reconciler = Reconciler(agent, store.home, offers, copies, manifests, steps, tasks)
 
-        self.folders = Folders(agent, store, trash, copies, scanner, hooks, top_level)
+        self.folders = Folders(agent, store, trash, copies, scanner, hooks, top_level, consent_guard)
         self.answers = Answers(copies, rewinder, self.folders)
         self.gets = Gets(agent, downloads, copies, renames, binder, tasks)
         self.shares = Shares(agent, offers, copies, renames, share_publisher, self.folders)

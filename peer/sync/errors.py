@@ -198,7 +198,8 @@ def withdrawn_before_restore(copy: WorkingCopy) -> TrimaranError:
 def maybe_withdrawn(folder: FolderConfig) -> TrimaranError:
     return ConflictError(
         "the last version from this device may have been withdrawn; remove the files that must not be "
-        f"published again, and then run: {command_line('sync add', folder.target)}",
+        f"published again, and then run `{command_line('sync remove', folder.target, folder.path)}` "
+        f"and `{command_line('sync add', folder.target, folder.path)}`",
         code="maybe-withdrawn",
     )
 

@@ -159,7 +159,8 @@ def drop_superseded_files(
     superseded, vacated = {}, set()
     for path in wanted.keys() - rows.keys():
         entry = wanted[path]
-        if entry.source_stamp is not None and (original := originals.get(entry.content)):
+        original = originals.get(entry.content)
+        if entry.source_stamp is not None and original and not live.copy.holds(original):
             found = look(original, entry)
             is_discarded = found.content != entry.content if found else original in unmoved
             if is_discarded and look(path, entry) is None:

@@ -70,6 +70,7 @@ _STEPS_BEFORE_REPLAY: Final = (
     s.Share,
     s.Resend,
     s.Record,
+    s.Review,
     s.Rebind,
     s.Move,
     s.SetAside,
@@ -337,7 +338,7 @@ class Reconciler:
             if can_wait and wanted.version_id == step.version_id:
                 return
         else:
-            can_wait = isinstance(wanted, s.Publish | s.RunHook)
+            can_wait = isinstance(wanted, s.Publish | s.Review | s.RunHook)
         if can_wait and not self._try_end_time_slice(live):
             self._wake_after(live, TIME_SLICE_SECONDS / 5)
         else:

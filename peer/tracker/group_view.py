@@ -24,7 +24,7 @@ from cluster.api import types as t
 from cluster.client.client import TrackerClient
 from cluster.client.errors import ApiProblem, TrackerError
 from peer.errors import is_outage
-from peer.home.records import GroupKey
+from peer.home.records import NO_WRITE_ACCESS, GroupKey
 from peer.home.saved_setting import SavedSetting, write_rate_pause
 from peer.home.state_db import StateDatabase
 from peer.tracker.retries import retry_seconds
@@ -65,6 +65,10 @@ class GroupView:
         # after a start of the daemon.
         self.is_loaded = False
         self.lost_reason = ""  # Why the user has no access, or "" while the user is a member.
+        # When the user joined the group, or `NO_WRITE_ACCESS`. It is "" for an access key that may write, and None
+        # until `GroupViews.refresh_membership` has read it.
+        self.membership: str | None = None
+        self.membership_changes = 0  # Rises whenever the membership may have changed.
         self.shares: dict[int, t.FileView] = {}  # The heads, by share id.
         self.tracked: set[int] = set()  # The shares whose histories are kept current.
         self.histories: dict[int, list[t.FileView]] = {}  # May be stale; read them through `history`.
@@ -113,6 +117,14 @@ class GroupView:
         for head in self.shares.values():
             self._index_name(head)
         self.revision = revision
+
+    def set_lost(self, reason: str) -> None:
+        self.lost_reason = reason
+        self.forget_membership()
+
+    def forget_membership(self) -> None:
+        self.membership = NO_WRITE_ACCESS if self.lost_reason else None
+        self.membership_changes += 1
 
     def mark_stale(self) -> None:
         """Forget the stream position. After a restore of the trackers, revisions may even decrease."""
@@ -224,7 +236,7 @@ class GroupViews:
         """Return the view of a group. If nothing is known about the group, the view is empty and not listed."""
         if (view := self._views.get(key)) is None:
             view = self._views[key] = GroupView(key)
-            view.lost_reason = self._lost_reason(key)
+            view.set_lost(self._lost_reason(key))
         return view
 
     def by_name(self, group: str) -> GroupView | None:
@@ -284,6 +296,20 @@ class GroupViews:
             await self.wait_for_histories(key, [head.share_id])
         return head
 
+    async def refresh_membership(self, key: GroupKey) -> str:
+        """Read the user's membership from the trackers, apply it, and return it. Raises `TrackerError`."""
+        view = self.get(key)
+        changes = view.membership_changes
+        group = await self._client.show_group(key.name, member=self._user)
+        membership = NO_WRITE_ACCESS
+        if group.role not in (None, "reader"):
+            membership = next((member.since for member in group.members if member.user == self._user), "")
+        # An event that has arrived meanwhile may be newer than the response.
+        if changes == view.membership_changes and membership != view.membership and not view.lost_reason:
+            view.membership = membership
+            self._notify(view, None)
+        return membership
+
     async def wait_for_histories(self, key: GroupKey, share_ids: Iterable[int] | None = None) -> None:
         """Wait until the histories that are being loaded now have arrived, or no tracker responds."""
         loads = self._loads.get(key, {})
@@ -311,6 +337,14 @@ class GroupViews:
         """Record why the user has lost access to a group, or with "" that the user has regained it."""
         self._lost_reasons[group] = reason
         self._update_access(group)
+
+    def forget_membership(self, group: str) -> None:
+        """Record that the user's role or membership may have changed."""
+        if (view := self._named.get(group)) is not None:
+            was_known = view.membership is not None
+            view.forget_membership()
+            if was_known:
+                self._notify(view, None)
 
     def apply_change(self, key: GroupKey, change: ShareChange) -> None:
         assert_on_event_loop()
@@ -357,7 +391,11 @@ class GroupViews:
             reason = EARLIER_GROUP if is_replaced else self._lost_reasons.get(group, "")
             if reason == view.lost_reason:
                 continue
-            view.lost_reason = reason
+            if reason:
+                log.info("access to group %s has ended: %s", group, reason)
+            else:
+                log.info("access to group %s has returned", group)
+            view.set_lost(reason)
             self._stop_following(view)
             view.replace_all([], revision=0)
             self._notify(view, None)

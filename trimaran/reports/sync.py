@@ -148,7 +148,7 @@ class SkippedShare(FrozenStruct):
     "excluded", "not-included", "too-large", "shared-earlier", "deleted-locally", "synced-elsewhere", "pinned", "paused",
     "removed", "moved", "rename-blocked", "unsafe-path", "unsafe-link", "local-changes", "unpublished", "stale-copy", "ahead",
     "owner-changed", "busy-paths", "mass-deletion", "old-files", "hook-failed", "checking", "check-failed", "cannot-switch",
-    "in-use", "side-file", "maybe-withdrawn", "too-many-versions" and "upgrade-needed".
+    "earlier-changes", "read-only", "in-use", "side-file", "maybe-withdrawn", "too-many-versions" and "upgrade-needed".
     """
 
     name: str
@@ -161,7 +161,7 @@ class Question(FrozenStruct):
     """Local changes that are not published until `sync.answer` decides about them. Other changes keep syncing."""
 
     id: str  # Changes whenever the paths do.
-    kind: str  # "mass-deletion", "old-files" or "secrets".
+    kind: str  # "mass-deletion", "old-files", "secrets" or "earlier-changes".
     message: str
     paths: list[str]  # The first 100 files and directories.
     count: int

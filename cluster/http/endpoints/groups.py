@@ -51,7 +51,8 @@ async def show_group(
     group = queries.show_group(state, args.group, request.user)
     if group is None or not may_see_group(state, request.user, args.group):
         raise RuleError(Error.GROUP_NOT_FOUND, group=args.group)
-    members, cursor = ([], "") if group.role is None else _members_page(service, request)
+    only = args.member if isinstance(args, t.ShowGroup) else ""
+    members, cursor = ([], "") if group.role is None else _members_page(service, request, only)
     has_successor = group.role == "owner" and group.members > 1
     return t.GroupResponse(
         name=group.name,
@@ -78,8 +79,8 @@ async def list_controllers(
     return t.ControllersResponse(controllers=controllers(service.state, args.group, service.members()))
 
 
-def _members_page(service: Service, request: Request) -> tuple[list[t.MemberView], str]:
-    """Return one page of members, ordered by role and then by seniority in that role.
+def _members_page(service: Service, request: Request, only: str) -> tuple[list[t.MemberView], str]:
+    """Return one page of members, ordered by role and then by seniority in that role. `only` selects one user.
 
     The sort key is not stable: a member whose role changes between two pages may be listed twice or not at
     all.
@@ -89,7 +90,7 @@ def _members_page(service: Service, request: Request) -> tuple[list[t.MemberView
     return paginate(
         service,
         request,
-        service.state.human_members(request.group).items(),
+        [item for item in service.state.human_members(request.group).items() if only in ("", item[0])],
         key=lambda item: (roles.index(item[1].role), f"{item[1].role_epoch:020}/{item[0]}"),
         view=lambda item: t.MemberView(user=item[0], role=item[1].role, since=rfc3339(item[1].since_ms)),
     )

@@ -13,21 +13,21 @@ from typing import Final
 
 import msgspec
 from msgspec import Struct
+from msgspec.structs import replace
 
 from cluster.api import types as t
 from peer.home.state_db import StateDatabase
-from peer.paths import path_in_share, storable_name
+from peer.paths import storable_name
 from peer.rpc.folders import default_parent
 from peer.rpc.host import Host, handles
 from peer.rpc.shares.files import list_files
-from peer.rpc.shares.sync import default_path
-from peer.rpc.shares.unshared import LISTED_MAX
+from peer.rpc.shares.sync import current_settings, default_path
 from peer.session.engine import Engine
-from peer.storage.index import FileStatus
 from peer.storage.unsafe_paths import first_unsafe_path
 from peer.sync.planning.situation import Presence
 from peer.sync.state.folder_settings import has_content
 from peer.sync.state.local_state import Observation
+from trimaran.errors import TrimaranError
 from trimaran.reports import SharedFile, SyncOffer
 from trimaran.rpc.sync import Sync
 from trimaran.system.paths import real_path
@@ -45,7 +45,8 @@ def is_two_way_folder(share: t.FileView | SharedFile) -> bool:
 async def open_offers(host: Host, group: str, folders: Mapping[int, str]) -> set[int]:
     """Return the ids of those two-way `folders`, given as names by share id, that are on offer."""
     engine = await host.engine()
-    if engine.sync.folders.matching(group, ""):
+    # The default directory is named after the group, which another person has chosen too.
+    if engine.sync.folders.matching(group, "") or first_unsafe_path(group) is not None:
         return set()
     unsynced = {
         share_id
@@ -68,9 +69,6 @@ class SyncTarget(Struct, frozen=True):
     path: str
     # Whether the directory has files that the user may not expect two-way sync to publish.
     has_other_files: bool
-    deleted: list[
-        str
-    ]  # The first files that its working copy lacks. Two-way sync would delete them for everyone.
 
 
 async def sync_target(host: Host, group: str, name: str, path: str = "") -> SyncTarget:
@@ -95,8 +93,7 @@ async def sync_target(host: Host, group: str, name: str, path: str = "") -> Sync
     has_unseen_files = not is_chosen and bool(observation.added or observation.extras)
     is_expected_copy = resolved == expected and resolved in own_paths and not has_unseen_files
     has_other_files = not is_expected_copy and await asyncio.to_thread(has_content, resolved)
-    missing = sorted(path for path, row in observation.modified.items() if row.status is FileStatus.MISSING)
-    return SyncTarget(path, has_other_files, [path_in_share(path) for path in missing[:LISTED_MAX]])
+    return SyncTarget(path, has_other_files)
 
 
 async def _scan(engine: Engine, path: str) -> Observation:
@@ -120,13 +117,24 @@ async def list_offers(host: Host, group: str) -> list[SyncOffer]:
     for share in (share for share_id, share in folders.items() if share_id in offered):
         target = await sync_target(host, group, share.name)
         # Another member has chosen the name, and syncing an existing directory would publish its files.
-        if not target.has_other_files and not target.deleted:
+        if not target.has_other_files and await _may_be_synced(host, group, share.name, target.path):
             offers.append(
                 SyncOffer(
                     share_id=share.share_id, name=share.name, size_bytes=share.size_bytes, path=target.path
                 )
             )
     return offers
+
+
+async def _may_be_synced(host: Host, group: str, name: str, path: str) -> bool:
+    """Whether `sync add` would accept a directory for a two-way folder."""
+    engine = await host.engine()
+    try:
+        _, folder = await current_settings(engine, f"{group}/{name}", Path(path), "two-way")
+        await engine.sync.folders.check(replace(folder, mode="two-way"))
+    except TrimaranError:
+        return False
+    return True
 
 
 @handles(Sync._decline)

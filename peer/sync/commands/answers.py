@@ -6,7 +6,7 @@ import asyncio
 from dataclasses import dataclass
 
 from peer.home.records import FolderConfig
-from peer.paths import path_in_share
+from peer.paths import outermost_paths, path_in_share
 from peer.patterns import DEFAULT_IGNORES, Patterns
 from peer.storage.ignores import WITHHELD
 from peer.sync.change_log import log_paths, subject_of
@@ -38,20 +38,23 @@ class Answers:
                 continue
             event = f"the user has answered {answer!r} to the question {kind!r} about {{}}"
             await asyncio.to_thread(log_paths, subject_of(copy), event, paths)
-            if answer == "share":
-                # Releasing a directory does not allow the secrets in it, which the user has not seen.
-                await asyncio.to_thread(ignores_of(copy, folder).release, paths)
-                paths = [path for path in paths if issues[path] != WITHHELD]
-            if answer in ("delete", "revert"):
-                live.apply(transitions.confirm_changes, paths)
-                await self._copies.save(live)
-            elif answer == "restore":
+            if kind in ACCIDENT_ANSWERS:
+                live.apply(transitions.end_accident)
+            if answer == "restore":
                 async with self._copies.suspended(live):
                     await self._rewinder.undo_held_changes(live, paths)
             elif answer == "ignore":
-                settings = _with_paths(settings, "exclude", paths)
+                settings = _with_paths(settings, "exclude", sorted(outermost_paths(set(paths))))
+            elif kind == "secrets":
+                # Releasing a directory does not allow the secrets in it, which the user has not seen.
+                await asyncio.to_thread(ignores_of(copy, folder).release, paths)
+                allowed = [path for path in paths if issues[path] != WITHHELD]
+                settings = _with_paths(settings, "allow_secrets", allowed)
             else:
-                settings = _with_paths(settings, "allow_secrets", paths)
+                live.apply(transitions.confirm_changes, paths)
+                if kind in ACCIDENT_ANSWERS:
+                    live.apply(transitions.accept_published_losses)
+                await self._copies.save(live)
         if settings != folder:
             await self._folders.change(folder, settings)
         await self._folders.scan(settings)

@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
 from collections.abc import Collection
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Final
+from typing import Final, Literal, NamedTuple, TypeAlias
 
 from msgspec.structs import replace
 
 from peer.errors import path_as_utf8
-from peer.home.records import FolderConfig, GroupKey, WorkingCopy
+from peer.home.records import NOT_PUBLISHING, FolderConfig, GroupKey, WorkingCopy
 from peer.paths import METADATA_FOLDER, is_housekeeping, may_overlap
 from peer.patterns import Patterns
 from peer.storage import sqlite_files
@@ -27,6 +28,7 @@ from peer.sync import errors
 from peer.sync.exec_hooks.hook_process import check_command
 from peer.sync.exec_hooks.hooks import Hooks
 from peer.sync.planning.situation import Confirm, Presence, RunHook
+from peer.sync.publish.consent_guard import ConsentGuard
 from peer.sync.scan.scanner import Scanner
 from peer.sync.state import folder_settings, metadata, relocation, transitions
 from peer.sync.state.copies import WorkingCopies
@@ -44,7 +46,17 @@ from trimaran.system.entries import is_link
 from trimaran.system.ownership import resolve_trusted_links
 from trimaran.tasks import finish_even_if_cancelled, wait_for_event
 
+log = logging.getLogger("trimaran.peer.sync")
+
 LINK_POLL_SECONDS: Final = 2.0
+# What becomes of the files that were deleted while a folder did not publish: they are downloaded again, become a
+# question, or are deleted for the group.
+Deletions: TypeAlias = Literal["download", "ask", "publish"]
+
+
+class AddedFolder(NamedTuple):
+    folder: FolderConfig  # As saved.
+    missing: list[str]  # The index paths of the deleted files that it downloads again.
 
 
 @dataclass(eq=False)
@@ -61,6 +73,7 @@ class Folders:
     _scanner: Scanner
     _hooks: Hooks
     _top_level: TopLevel
+    _consent_guard: ConsentGuard
     _lock: asyncio.Lock = field(default_factory=asyncio.Lock)  # Held while the set of folders changes.
 
     async def load(self) -> None:
@@ -109,8 +122,7 @@ class Folders:
                 code="folder-unusable",
             )
         if folder.receives:
-            if folder.is_group_folder:
-                reject_group_folder(folder.group.name, path)
+            reject_group_folder(folder.group.name, path if folder.is_group_folder else path.parent)
             await asyncio.to_thread(reject_homes, self._store.home.folder, path / METADATA_FOLDER)
         if (
             folder.check
@@ -195,30 +207,69 @@ class Folders:
                 live.failures.clear()
         return await asyncio.to_thread(self._save, folder, previous)
 
-    async def add(self, folder: FolderConfig) -> FolderConfig:
-        """Start syncing a checked folder in place of those that it `_replaces`, and return it as saved."""
+    async def add(self, folder: FolderConfig, *, deletions: Deletions = "download") -> AddedFolder:
+        """Start syncing a checked folder in place of those that it `_replaces`.
+
+        `deletions` applies if the folder is two-way, and takes over files that were in no folder that publishes.
+        """
         copies = self._copies
-        async with self._lock:
-            await asyncio.to_thread(_prepare_directory, folder, self._own_copy_paths(folder))
-            # `previous` is the same folder with its old options. A change between a group folder and a single
-            # share counts as a new folder instead.
-            previous = copies.folders.get((folder.group, folder.path))
-            if previous is not None and previous.is_single_share != folder.is_single_share:
-                previous = None
-            for other in copies.all_folders():
-                if other is not previous and _replaces(folder, other):
-                    await self._remove(other)
-            folder = await self._replace(previous, folder)
-            self._top_level.unavailable.pop(previous or folder, None)
-            if folder.is_single_share or previous is None:  # A group folder does this only once.
-                await self._review_records(folder, is_new=previous is None)
-            self._activate(folder)
-            if previous is not None and previous.command not in ("", folder.command):
-                await self._hooks.end(previous)
-            for live in copies.in_folder(folder):
-                await self._apply_new_options(live, folder, previous)
+        missing: list[str] = []
+        async with AsyncExitStack() as suspensions:
+            async with self._lock:
+                newcomers = [
+                    live
+                    for live in self._occupants(folder)
+                    if folder.publishes and live.copy.group == folder.group and not _publishes(live)
+                ]
+                # This is saved before the folder, so that no crash lets the folder publish without the review.
+                for live in newcomers:
+                    await suspensions.enter_async_context(copies.suspended(live, cancels=False))
+                    reviews_deletions = folder.receives and deletions != "publish"
+                    live.apply(transitions.begin_publishing, reviews_deletions=reviews_deletions)
+                    if live.is_saved:
+                        await copies.save(live)
+                folder = await self._start(folder)
+            for live in newcomers:
+                # Until another operation has ended, the rows are not final. The planner then has the files downloaded.
+                is_idle = not (live.task or live.copy.pending or live.copy.request)
+                if is_idle and live.synced_folder == folder and live.copy.membership == NOT_PUBLISHING:
+                    missing += await self._consent_guard.review_deletions(live, asks=deletions == "ask")
         await self._top_level.scan(folder)
         await self._scanner.catch_up(copies.in_folder(folder))
+        return AddedFolder(folder, sorted(missing))
+
+    async def _start(self, folder: FolderConfig) -> FolderConfig:
+        """Save and register a folder, and return it as saved. The caller holds `_lock`."""
+        copies = self._copies
+        # `previous` is the same folder with its old options. A change between a group folder and a single
+        # share counts as a new folder instead.
+        previous = copies.folders.get((folder.group, folder.path))
+        if previous is not None and previous.is_single_share != folder.is_single_share:
+            previous = None
+        # A restarted service repeats `sync add`, which must not undo what has happened in a two-way folder. A directory
+        # that is gone, or empty without its metadata, is no longer synced, and adding it is how the user starts again.
+        was_two_way = previous is not None and previous.is_two_way and previous.name == folder.name
+        continues = (
+            was_two_way
+            and folder.is_two_way
+            and await asyncio.to_thread(folder_settings.has_content, folder.path)
+        )
+        await asyncio.to_thread(_prepare_directory, folder, self._own_copy_paths(folder))
+        for other in copies.all_folders():
+            if other is not previous and _replaces(folder, other):
+                await self._remove(other)
+        # A group folder does this only once. After a crash, a saved folder that lacked its records would create others.
+        if (folder.is_single_share or previous is None) and not continues:
+            await self._review_records(folder, is_new=previous is None)
+        folder = await self._replace(previous, folder)
+        if folder != previous:
+            log.info("the user has added the %s folder %r for %s", folder.mode, folder.path, folder.target)
+        self._top_level.unavailable.pop(previous or folder, None)
+        self._activate(folder)
+        if previous is not None and previous.command not in ("", folder.command):
+            await self._hooks.end(previous)
+        for live in copies.in_folder(folder):
+            await self._apply_new_options(live, folder, previous, unpins=not continues)
         return folder
 
     async def change(self, folder: FolderConfig, changed: FolderConfig) -> None:
@@ -287,31 +338,31 @@ class Folders:
                 await copies.save(live)
 
     async def _apply_new_options(
-        self, live: LiveCopy, folder: FolderConfig, previous: FolderConfig | None
+        self, live: LiveCopy, folder: FolderConfig, previous: FolderConfig | None, *, unpins: bool
     ) -> None:
         """Make a working copy start afresh under a folder's new options.
 
-        This cancels its step, clears its failures, unpins it, and retries its skipped paths. Nothing is done
+        This cancels its step, clears its failures, and retries its skipped paths. Nothing is done
         while it runs a hook whose command is unchanged.
         """
         if previous is not None and previous.command == folder.command and isinstance(live.step, RunHook):
             return
         async with self._copies.suspended(live):
-            failure = live.failures.get(Confirm)
-            if folder == previous and failure and failure.status and failure.status.code == "maybe-withdrawn":
-                live.apply(
-                    transitions.abandon_publish
-                )  # The status has told the user to review the files first.
             live.failures.clear()
-            if folder.allow_mass_deletion or not folder.publishes:
-                live.apply(transitions.keep_holding, ())
+            if not folder.publishes:
+                live.apply(transitions.keep_holding, {})
+            elif folder.allow_mass_deletion:
+                live.apply(transitions.release_accident)
             if live.is_saved:
                 live.local = LocalState()  # What counts as a change depends on the options.
                 self._scanner.schedule(live, [live.copy.top])
             if folder.check and live.copy.staging and live.copy.metadata_place == "inside":
                 await self._copies.discard_download(live)
-            if live.copy.is_pinned or live.copy.issues:
-                live.apply(transitions.start_afresh)
+            if live.copy.issues:
+                live.apply(transitions.recheck)
+                await self._copies.save(live)
+            if live.copy.is_pinned and unpins:
+                live.apply(transitions.unpin)
                 await self._copies.save(live)
 
     async def remove(self, folder: FolderConfig) -> None:
@@ -328,6 +379,7 @@ class Folders:
         names = (name for live in self._copies.in_folder(folder) for name in (live.name, live.copy.top))
         stopped = replace(folder, state="stopped", is_paused=False, share_names=frozenset(names))
         await asyncio.to_thread(self._store.database.put_folder, self._agent.records_owner, stopped)
+        log.info("the user has removed the %s folder %r for %s", folder.mode, folder.path, folder.target)
         await self._deactivate(folder)
 
     async def _deactivate(self, folder: FolderConfig) -> None:
@@ -346,6 +398,11 @@ class Folders:
             if live.copy.request is not None:
                 continue
             async with copies.suspended(live):
+                failure = live.failures.get(Confirm)
+                # The status has told the user to review the files, and then to remove and add the folder.
+                if failure and failure.status and failure.status.code == "maybe-withdrawn":
+                    live.apply(transitions.abandon_publish)
+                    await copies.save_if_possible(live)
                 live.failures.clear()
                 if live.copy.staging:
                     with suppress(OSError):
@@ -493,6 +550,10 @@ class Folders:
         """Whether a working copy exists, and still has one of its files unless it never had any. Blocks."""
         paths = [path for path, row in self._store.index.iter_rows(copy) if row.content != FOLDER]
         return any(os.path.lexists(copy.parent / path) for path in paths or [copy.top])
+
+
+def _publishes(live: LiveCopy) -> bool:
+    return live.synced_folder is not None and live.synced_folder.publishes
 
 
 def _replaces(new: FolderConfig, old: FolderConfig) -> bool:

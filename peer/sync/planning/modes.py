@@ -15,6 +15,7 @@ from cluster.api import types as t
 from peer.home.records import FolderConfig, WorkingCopy
 from peer.paths import covering_path
 from peer.storage.plan import Policy
+from peer.sync.planning.consent import may_publish
 from peer.sync.planning.situation import (
     Adopt,
     Advance,
@@ -164,7 +165,7 @@ def _publish(situation: Situation, target: t.FileView, head: t.FileView) -> Cand
     disk = situation.disk
     # A busy version needs a successor once its paths have settled, even if they ended up unchanged.
     has_settled = target.is_busy and not disk.busy
-    if has_version(situation.copy, target) and (disk.changes or has_settled):
+    if has_version(situation.copy, target) and (disk.changes or has_settled) and may_publish(situation):
         yield Publish(head.version_id, disk.serial)
 
 

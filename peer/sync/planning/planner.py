@@ -7,7 +7,8 @@ The rules are a sequence of questions. Each may assume that the earlier ones nee
 
 1. Is the record true? A publish with an unknown outcome is resolved, and a changed listing is saved. Only a download
    that continues without the trackers comes before that.
-2. Has the user asked for something? A request overrides everything below, and so does a pause.
+2. Has the user asked for something? A request overrides everything below. So does a pause, once the changes that need
+   consent are held.
 3. Which share does the working copy belong to? Outside a synced folder, nothing but a status follows.
 4. Do both sides exist, under one name (`_sync`)? The disk is unscanned, away, deleted or present. The share is listed,
    or else it is new, lost or deleted (`_without_share`).
@@ -24,6 +25,7 @@ from itertools import takewhile
 from cluster.api import types as t
 from peer.home.records import FolderConfig, GetRequest, PendingPublish, ShareRequest
 from peer.storage.plan import Policy
+from peer.sync.planning.consent import due_review, may_publish
 from peer.sync.planning.modes import PLANNERS, Candidates
 from peer.sync.planning.situation import (
     Confirm,
@@ -52,6 +54,7 @@ from peer.sync.planning.statuses import (
     SYNCING,
     idle_status,
     issue_status,
+    read_only_status,
     why_skipped,
 )
 from peer.sync.planning.targets import why_mode_is_unsupported
@@ -116,7 +119,10 @@ def _candidates(situation: Situation) -> Candidates:
     copy, view = situation.copy, situation.view
     share = copy.request if isinstance(copy.request, ShareRequest) and copy.request.error is None else None
     # A queued share runs even in a lost group, so that it fails with a proper error.
+    review = due_review(situation)
     if view.lost_reason and share is None:
+        if review is not None:
+            yield review
         yield Status(SyncState.BLOCKED, "access-lost", view.lost_reason)
         return
     if situation.is_offline:
@@ -132,6 +138,8 @@ def _candidates(situation: Situation) -> Candidates:
     if share is not None:
         yield Share(share)
         return
+    if review is not None:
+        yield review
     if situation.folder and situation.folder.is_paused:
         yield FOLDER_PAUSED
         return
@@ -337,10 +345,12 @@ def _without_share(situation: Situation, folder: FolderConfig) -> Candidates:
     copy, disk = situation.copy, situation.disk
     other = None if folder.is_single_share else situation.view.by_name(copy.top)
     if not copy.share_id:
-        if folder.publishes and disk.changes:
+        if folder.publishes and disk.changes and may_publish(situation):
             yield Publish(0, disk.serial)
-        yield issue_status(disk.issues) or Status(
-            SyncState.WAITING, "no-share", "the group has no such share yet"
+        yield (
+            issue_status(disk.issues)
+            or read_only_status(situation)
+            or Status(SyncState.WAITING, "no-share", "the group has no such share yet")
         )
     elif not copy.is_removed and folder.publishes and disk.presence is Presence.PRESENT:
         successor = situation.view.by_name(copy.name)

@@ -82,6 +82,12 @@ class Publish(Step):
     serial: int
 
 
+class Review(Step):
+    """Record the user's membership, and hold the changes that need consent. With None, first ask the trackers for it."""
+
+    membership: str | None
+
+
 class Resend(Step):
     """Send the pending version again. The compare-and-set makes that idempotent."""
 

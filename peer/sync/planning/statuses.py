@@ -7,7 +7,7 @@ from collections.abc import Collection, Mapping
 from typing import Final
 
 from cluster.api import types as t
-from peer.home.records import FolderConfig, PathIssue, WorkingCopy
+from peer.home.records import NO_WRITE_ACCESS, FolderConfig, PathIssue, WorkingCopy
 from peer.paths import covering_path, path_in_share
 from peer.sync.planning.situation import (
     Presence,
@@ -49,6 +49,8 @@ def idle_status(situation: Situation) -> Status:
         return status
     if folder is None:
         return UP_TO_DATE
+    if status := read_only_status(situation):
+        return status
     # A change cannot be published while this device skips the group's entry at the same path.
     for path in sorted(disk.changes) if folder.publishes and copy.issues else ():
         if skipped := covering_path(path, copy.issues):
@@ -71,6 +73,15 @@ def idle_status(situation: Situation) -> Status:
     if folder.command and copy.hook_mark != hook_mark(copy, folder.command):
         return SYNCING
     return UP_TO_DATE if has_version(copy, head) else SYNCING  # Its merge may be backing off.
+
+
+def read_only_status(situation: Situation) -> Status | None:
+    """Return the status of a reader's folder that would publish its changes, or None for any other."""
+    folder, changes = situation.folder, situation.disk.changes
+    if folder is None or not folder.publishes or not changes or situation.copy.membership != NO_WRITE_ACCESS:
+        return None
+    message = f"you may only read in {folder.group.name}, so your changes stay here: {_format_paths(changes)}"
+    return Status(SyncState.BLOCKED, "read-only", message)
 
 
 def stale_status(copy: WorkingCopy, head: t.FileView) -> Status:

@@ -22,6 +22,7 @@ from peer.sync.planning import next_version
 from peer.sync.planning.divergence import author_label
 from peer.sync.planning.situation import Publish, Situation
 from peer.sync.publish.capture import Capturer
+from peer.sync.publish.consent_guard import ConsentGuard
 from peer.sync.publish.hashing import Hashing, build_manifest, shareable
 from peer.sync.publish.loss_guard import LossGuard
 from peer.sync.publish.sender import VersionSender
@@ -46,6 +47,7 @@ class ChangePublisher:
     _copies: WorkingCopies
     _scanner: Scanner
     _loss_guard: LossGuard
+    _consent_guard: ConsentGuard
     _capturer: Capturer
     _hashing: Hashing
     _sender: VersionSender
@@ -91,6 +93,10 @@ class ChangePublisher:
             if updates:
                 await live.in_thread(live.commit, updates, transitions.keep)
         else:
+            # The trackers accept the version of a user who was removed and admitted again. A membership that is the
+            # same after the scan proves that all these changes were made within it, whichever events were missed.
+            if await self._consent_guard.current_membership(live) != live.copy.membership:
+                return
             tally = await self._loss_guard.tally_of(live, folder, updates, parent, manifest)
             pending = PendingPublish(
                 parent_id=step.parent_id,

@@ -48,7 +48,7 @@ class LossGuard:
         """Hold an accident's part of the hashed changes, and return the changes that may be published."""
         losses, tally = await self._measure(live, folder, changes)
         held: dict[str, HeldChange] = {}
-        is_asking = any(map(live.copy.holds, live.copy.held))
+        is_asking = any(map(_is_unanswered_loss, live.copy.held.values()))
         # While a question is open, even a batch without losses may have returning files that belong to the accident.
         if tally and (losses or is_asking) and await self._is_accident(live, folder, tally):
             manifest_ids = self._earlier_manifests(live, folder)
@@ -120,7 +120,7 @@ class LossGuard:
         new += Tally(minute=new.minute, deleted=-len(unsettled))
         # Held changes are in neither the rows nor the tallies. Of their paths, only the files are `modified`.
         held = [change for path, change in copy.held.items() if path in modified]
-        unanswered = Counter(change.kind for change in held if not change.is_confirmed)
+        unanswered = Counter(change.kind for change in held if _is_unanswered_loss(change))
         earlier = Tally(
             deleted=unanswered["deleted"], emptied=unanswered["emptied"], reverted=unanswered["reverted"]
         )

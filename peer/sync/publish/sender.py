@@ -232,7 +232,7 @@ class VersionSender:
         The trackers remember the outcome of a request for a while. `request-too-old` and `request-mismatch` mean that they
         cannot repeat it any more. A synced folder would then publish the content again by itself, although it may have been
         withdrawn. This therefore raises `TrimaranError`, and the version stays pending until the user has reviewed the
-        files and repeats `sync add`. Any other working copy publishes only on request, so the version counts as rejected.
+        files and stops the folder. Any other working copy publishes only on request, so the version counts as rejected.
         """
         # The version may have been accepted and then withdrawn. Only a retry with its idempotency key shows that.
         try:

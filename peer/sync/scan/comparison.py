@@ -37,6 +37,7 @@ from peer.storage.threads import OnRead
 from peer.storage.tree_walk import UNCHANGED_FILE, Scan, ScannedFile, scan
 from peer.storage.untracked import untracked
 from peer.storage.updates.file_modes import stores_executable_bit
+from peer.sync.planning.consent import EARLIER_CHANGE
 from peer.sync.planning.situation import Presence
 from peer.sync.private_paths import (
     PrivatePaths,
@@ -45,7 +46,7 @@ from peer.sync.private_paths import (
     is_shared,
     saved_scan_options,
 )
-from peer.sync.state.local_state import Change, Observation
+from peer.sync.state.local_state import Change, Observation, earlier_change
 from peer.sync.state.metadata import is_disk_unavailable
 from trimaran.chunks import HASH_BYTES
 from trimaran.errors import TrimaranError
@@ -113,13 +114,22 @@ class Comparison:
             # The user may have saved new files in a download, which the web UI names as not shared.
             with Tree(copy.parent) as tree:
                 found.extras = dict.fromkeys(untracked(tree, Path(copy.path), rows, Selector(Selection())))
+        if folder is not None and folder.publishes and copy.held:
+            self._separate_held(found)
+        return found
+
+    def _separate_held(self, found: Observation) -> None:
+        """List the held changes in `found.held`, and turn those that wait for an answer into issues."""
+        copy = self.copy
+        for path in _earlier_changes(copy.held, found.changes):
+            found.held[path] = found.changes.pop(path)
+            found.issues[path] = EARLIER_CHANGE
         for path in found.changes.keys() & copy.held.keys():
-            if _is_same_change(copy.held[path], found.changes[path]):
+            if copy.held[path].is_earlier or _is_same_change(copy.held[path], found.changes[path]):
                 found.held[path] = found.changes[path]
                 if copy.holds(path):
                     del found.changes[path]
                     found.issues[path] = _HELD[copy.held[path].kind]
-        return found
 
     def _check_file(self, path: str, row: Row, found: Observation) -> Row:
         """Return a file's row with its current status, or `_UNCHANGED_ROW`.
@@ -337,6 +347,40 @@ def is_behind_link(copy: WorkingCopy, path: str) -> bool:
 
 def _is_folder(change: Change, row: Row | None) -> bool:
     return change is FOLDER_ROW or (change is None and row is not None and row.is_folder)
+
+
+def _earlier_changes(held: Mapping[str, HeldChange], changes: Mapping[str, Change]) -> list[str]:
+    """Return the changes that wait for consent.
+
+    A file stays held when it is renamed, as into a conflict copy. A held directory covers whatever is added to it.
+    """
+    waiting = {path: change for path, change in held.items() if change.is_earlier and not change.is_confirmed}
+    if not waiting:
+        return []
+    identities = {(change.inode, change.mtime_ns) for change in waiting.values()}
+    renamed = [
+        path
+        for path, change in changes.items()
+        if path not in waiting and isinstance(change, ScannedFile)
+        if (change.signature.inode, change.signature.mtime_ns) in identities
+    ]
+    written = {path for path, change in waiting.items() if change.kind != "deleted"}
+    written.update(changes.keys() & with_ancestors(renamed))
+    return [path for path in changes if path in waiting or covering_path(path, written)]
+
+
+def held_changes(copy: WorkingCopy, found: Observation) -> dict[str, HeldChange]:
+    """Return what a working copy still holds after a complete observation."""
+    held = {}
+    for path, change in copy.held.items():
+        # An earlier change at a path that cannot be read now must not be published once it can.
+        if path in found.held or (change.is_earlier and covering_path(path, found.issues)):
+            held[path] = change
+    for path, current in found.held.items():
+        is_confirmed = path in held and held[path].is_confirmed
+        if found.issues.get(path) is EARLIER_CHANGE and not is_confirmed:
+            held[path] = earlier_change(current)
+    return held
 
 
 def _is_same_change(held: HeldChange, change: Change) -> bool:

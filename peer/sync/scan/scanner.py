@@ -19,7 +19,7 @@ from functools import partial
 from typing import Final
 
 from peer.home.records import FolderConfig, WorkingCopy
-from peer.paths import outermost_paths, parent_of
+from peer.paths import covering_path, outermost_paths, parent_of
 from peer.settings import Timings
 from peer.sharing.offers import Offers
 from peer.storage.ignores import is_rule_file
@@ -30,8 +30,9 @@ from peer.storage.tree_walk import LOCKED
 from peer.storage.updates.inspection import unchanged_entries
 from peer.supervision.supervisor import Supervisor
 from peer.sync.change_log import log_unpublishable
+from peer.sync.planning.consent import EARLIER_CHANGE
 from peer.sync.planning.situation import Presence
-from peer.sync.scan.comparison import Comparison, files_as_recorded
+from peer.sync.scan.comparison import Comparison, files_as_recorded, held_changes
 from peer.sync.state import transitions
 from peer.sync.state.copies import WorkingCopies
 from peer.sync.state.live_copy import LiveCopy
@@ -155,6 +156,11 @@ class Scanner:
                 if check_marker(self._store.index, live):
                     comparison.only = None
                 found = comparison.run()
+                if _has_lost_earlier_change(comparison, local.observation, found):
+                    comparison.only = (
+                        None  # The file may have moved to a path that no event has reported yet.
+                    )
+                    found = comparison.run()
                 local.is_mount_point |= os.path.ismount(copy.path)
                 log_unpublishable(copy, found.issues, local.observation.issues)
                 return found
@@ -176,11 +182,21 @@ class Scanner:
                     live.apply(transitions.note_deleted, time.time() if is_deleted else None)
                     await self._copies.save_if_possible(live)
                 self._record(live, found, started_at if comparison.only is None else None)
+                # After a restart, only the saved record could tell that a renamed file is held.
+                if any(
+                    change.is_earlier and change != copy.held.get(path)
+                    for path, change in live.copy.held.items()
+                ):
+                    await self._copies.save_if_possible(live)
             # This comes last, so that the status shows the changes even if the disk is full.
             if found.row_updates:
                 await finish_in_thread(_save_file_states, self._store.index, copy, found.row_updates)
         if is_path_reused:
             await self._copies.forget(live)  # Its folder creates a new one, which is merged without a base.
+            for successor in self._copies.at(copy.path):
+                if successor.own_folder is not None:
+                    successor.apply(transitions.record_membership, copy.membership)
+                    await self._copies.save_if_possible(successor)
             return
         if found.has_unread:
             self.schedule(live, [copy.top])
@@ -255,8 +271,8 @@ class Scanner:
         if folder is not None and folder.publishes:
             settle_seconds = self._timings.settle_seconds
             local.record(found, now, settle_seconds, folder.busy_timeout_seconds)
-            if found.presence is Presence.PRESENT:
-                live.apply(transitions.keep_holding, found.held)
+            if found.presence is Presence.PRESENT and live.copy.held:
+                live.apply(transitions.keep_holding, held_changes(live.copy, found))
             if local.disk.busy:
                 self.schedule(live, (), local.next_check_at(now, settle_seconds) - now)
             # Closing a file causes no event on Windows.
@@ -383,6 +399,15 @@ def _allows_partial_scan(live: LiveCopy, paths: Container[str]) -> bool:
     folder, is_present = live.synced_folder, live.local.disk.presence is Presence.PRESENT
     return (
         folder is not None and not folder.undoes_local_changes and is_present and live.copy.top not in paths
+    )
+
+
+def _has_lost_earlier_change(comparison: Comparison, before: Observation, found: Observation) -> bool:
+    """Whether a partial scan has missed a file that was waiting for consent."""
+    return comparison.only is not None and any(
+        before.issues.get(path) is EARLIER_CHANGE and covering_path(path, comparison.only)
+        for path, change in before.held.items()
+        if change is not None and found.held.get(path) is None
     )
 
 

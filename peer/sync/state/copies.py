@@ -27,6 +27,7 @@ from peer.download.downloads import Downloads
 from peer.home.records import FolderConfig, GroupKey, PathIssue, ShareRequest, WorkingCopy
 from peer.paths import may_overlap, path_in_share
 from peer.sharing.offers import Offers
+from peer.storage.index import Row
 from peer.storage.plan import Selector
 from peer.storage.store import Store
 from peer.sync import errors
@@ -408,8 +409,12 @@ class WorkingCopies:
             return
         selector, tops = Selector(folder.selection), {copy.top, new_top or copy.top}
 
-        def is_missing(path: str) -> bool:
-            return not any(os.path.lexists(copy.parent / top / path_in_share(path)) for top in tops)
+        def is_missing(path: str, row: Row) -> bool:
+            """Whether nothing is at a path, or a directory has taken the place of its file."""
+            places = [copy.parent / top / path_in_share(path) for top in tops]
+            return not any(
+                os.path.lexists(place) and not (row.is_file and place.is_dir()) for place in places
+            )
 
         def forget() -> None:
             live.replay_journal()
@@ -418,7 +423,7 @@ class WorkingCopies:
                 for path, row in index.iter_rows(copy)
                 if path != copy.top
                 and not selector.selects(path, is_folder=row.is_folder)
-                and is_missing(path)
+                and is_missing(path, row)
             ]
             if deleted:
                 # A send-only folder downloads nothing, and would stop publishing if it were incomplete.

@@ -14,7 +14,7 @@ from typing import TypeAlias, TypeVar
 from msgspec import Struct
 from msgspec.structs import replace
 
-from peer.home.records import PathIssue
+from peer.home.records import HeldChange, PathIssue
 from peer.paths import covering_path
 from peer.storage.ignores import is_rule_file
 from peer.storage.index import Row, RowChanges, Signature
@@ -26,6 +26,15 @@ T = TypeVar("T")
 # What is now at a changed path: a file or link, `FOLDER_ROW` for a directory, or None if it was deleted.
 # Modes that do not publish use None for every change.
 Change: TypeAlias = ScannedFile | Row | None
+
+
+def earlier_change(change: Change) -> HeldChange:
+    """Return the record that holds a change from a time when the folder could not publish."""
+    if isinstance(change, ScannedFile):
+        return HeldChange(
+            "reverted", change.signature.mtime_ns, is_earlier=True, inode=change.signature.inode
+        )
+    return HeldChange("deleted" if change is None else "reverted", is_earlier=True)
 
 
 class Observation(Struct):
@@ -40,7 +49,7 @@ class Observation(Struct):
     conflicts: dict[str, None] = {}  # The conflict copies. Dictionaries with None values serve as sets here.
     issues: dict[str, PathIssue] = {}  # The paths that cannot be published, and why.
     ignored: dict[str, PathIssue] = {}  # The paths that are left out on purpose.
-    held: dict[str, Change] = {}  # The changes in `WorkingCopy.held` that are still on disk.
+    held: dict[str, Change] = {}  # The changes that `WorkingCopy.held` covers.
     stale: RowChanges = {}  # The differences that are not edits, with the rows that would describe the disk.
     # New values for `WorkingCopy.unscanned` and `leftovers`, if they have changed.
     remembered: tuple[frozenset[str], frozenset[str]] | None = None

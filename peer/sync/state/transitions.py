@@ -34,7 +34,7 @@ Three operations can be under way, and each has its own field:
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable
+from collections.abc import Container, Iterable, Mapping
 from typing import Final
 
 from msgspec.structs import replace
@@ -225,9 +225,32 @@ def pin(copy: WorkingCopy) -> WorkingCopy:
     return replace(copy, is_pinned=True)
 
 
-def start_afresh(copy: WorkingCopy) -> WorkingCopy:
-    """Unpin the version, and try the skipped paths again, because the user has repeated `sync add`."""
-    return replace(recheck(copy) if copy.issues else copy, is_pinned=False)
+def unpin(copy: WorkingCopy) -> WorkingCopy:
+    return replace(copy, is_pinned=False)
+
+
+# --- Consent ---
+
+
+def record_membership(copy: WorkingCopy, membership: str) -> WorkingCopy:
+    return replace(copy, membership=membership)
+
+
+def begin_publishing(copy: WorkingCopy, *, reviews_deletions: bool) -> WorkingCopy:
+    """Note that the user has asked to publish what is on disk, which covers the earlier changes that were held."""
+    return replace(_keeping(copy, is_earlier=False), membership=NOT_PUBLISHING if reviews_deletions else "")
+
+
+def finish_review(
+    copy: WorkingCopy, membership: str, held: dict[str, HeldChange], *, restores: bool
+) -> WorkingCopy:
+    """Record a review. If it `restores` files, their rows must be deleted with this transition."""
+    return replace(recheck(copy) if restores else copy, membership=membership, held=copy.held | held)
+
+
+def _keeping(copy: WorkingCopy, *, is_earlier: bool) -> WorkingCopy:
+    held = {path: change for path, change in copy.held.items() if change.is_earlier == is_earlier}
+    return keep_holding(copy, held)
 
 
 # --- The loss guard ---
@@ -241,23 +264,40 @@ def hold_changes(
     return replace(copy, held=copy.held | changes, tallies=tallies, published_losses=published)
 
 
-def keep_holding(copy: WorkingCopy, paths: Container[str]) -> WorkingCopy:
-    """Forget the held changes at all other paths. They are judged anew if they happen again."""
-    held = {path: change for path, change in copy.held.items() if path in paths}
-    # If the user has undone every held change by hand, the question ends without an answer.
-    published = {} if copy.held and not held else copy.published_losses
-    return replace(copy, held=held, published_losses=published)
+def keep_holding(copy: WorkingCopy, held: dict[str, HeldChange]) -> WorkingCopy:
+    """Forget all other held changes. They are judged anew if they happen again."""
+    # If the user has undone every change of an accident by hand, its question ends without an answer.
+    has_ended = _has_accident(copy.held) and not _has_accident(held)
+    return replace(copy, held=held, published_losses={} if has_ended else copy.published_losses)
+
+
+def _has_accident(held: Mapping[str, HeldChange]) -> bool:
+    return not all(change.is_earlier for change in held.values())
+
+
+def release_accident(copy: WorkingCopy) -> WorkingCopy:
+    """Stop holding the changes of an accident, because the guard was turned off."""
+    return _keeping(copy, is_earlier=True)
 
 
 def confirm_changes(copy: WorkingCopy, paths: Iterable[str]) -> WorkingCopy:
     confirmed = {path: replace(copy.held[path], is_confirmed=True) for path in paths if path in copy.held}
-    return replace(copy, held=copy.held | confirmed, tallies=(), published_losses={})
+    return replace(copy, held=copy.held | confirmed)
+
+
+def end_accident(copy: WorkingCopy) -> WorkingCopy:
+    """Start the guard's window anew, because the user has answered its question."""
+    return replace(copy, tallies=())
+
+
+def accept_published_losses(copy: WorkingCopy) -> WorkingCopy:
+    return replace(copy, published_losses={})
 
 
 def undo_changes(copy: WorkingCopy, paths: Container[str]) -> WorkingCopy:
     """Have the next update undo held changes. Their rows must be rewound with this transition."""
     held = {path: change for path, change in copy.held.items() if path not in paths}
-    return replace(recheck(copy), held=held, tallies=())
+    return replace(recheck(copy), held=held)
 
 
 def forget_published_losses(copy: WorkingCopy, paths: Container[str]) -> WorkingCopy:

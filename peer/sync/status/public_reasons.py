@@ -34,6 +34,7 @@ _REASONS: Final = dict.fromkeys(_CONNECTION_FAILURES, NO_SOURCE) | {
     "deleted-locally": "deleted on that device",
     "directory-missing": UNAVAILABLE_FOLDER,
     "disk-trouble": "its disk has an error",
+    "earlier-changes": "a question about unpublished changes needs an answer there",
     "excluded": "it is excluded there",
     "in-use": "a file is in use there",
     "local-changes": "it has local changes",

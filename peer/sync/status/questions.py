@@ -13,6 +13,7 @@ from collections.abc import Container, Iterator
 from typing import Final
 
 from peer.home.records import FolderConfig
+from peer.sync.planning.consent import EARLIER_CHANGE
 from peer.sync.state.copies import HeldPaths
 from trimaran.formatting import format_count
 from trimaran.hints import command_line
@@ -28,6 +29,14 @@ QUESTIONS: Final[dict[str, tuple[str, dict[Answer, str]]]] = {
     "old-files": (
         "{} went back to an older state, as if copied from a backup.",
         {"revert": "Use the older files for everyone", "restore": "Bring back the newer files"},
+    ),
+    "earlier-changes": (
+        "You {} while this folder could not publish.",
+        {
+            "share": "Publish these changes",
+            "ignore": "Keep them on this device, and stop syncing these paths",
+            "restore": "Undo them, and move my files to the trash",
+        },
     ),
     "secrets": (
         "{} may be private, and will not be published unless you agree.",
@@ -66,6 +75,24 @@ def _questions(held: HeldPaths, folder: FolderConfig) -> Iterator[Question]:
     if paths := _paths(held, ["secrets"]):
         message, answers = QUESTIONS["secrets"]
         yield _question("secrets", message.format(format_count(len(paths), "item")), paths, answers, [])
+    if paths := _paths(held, [EARLIER_CHANGE.code]):
+        yield _earlier_changes_question(held, paths, folder)
+
+
+def _earlier_changes_question(held: HeldPaths, paths: list[str], folder: FolderConfig) -> Question:
+    message, answers = QUESTIONS[EARLIER_CHANGE.code]
+    deleted = sum(
+        change.is_earlier and change.kind == "deleted" and path in issues
+        for live, issues in held.items()
+        for path, change in live.copy.held.items()
+    )
+    counts = {"deleted": deleted, "added or changed": len(paths) - deleted}
+    actions = " and ".join(f"{verb} {format_count(count, 'item')}" for verb, count in counts.items() if count)
+    if deleted == len(paths):
+        answers = answers | {"share": "Delete for everyone", "restore": "Bring back"}
+    if not folder.receives:
+        answers = {"share": answers["share"]}
+    return _question(EARLIER_CHANGE.code, message.format(actions), paths, answers, [])
 
 
 def _paths(held: HeldPaths, codes: Container[str]) -> list[str]:

@@ -8,10 +8,11 @@ import { formatList, formatSize, pluralize } from "/format.js";
 import { HistoryBudget } from "/history_budget.js";
 import { runJob, runSingleJob } from "/jobs.js";
 import { canWrite } from "/roles.js";
-import { LISTED_MAX, startSync } from "/selective_sync.js";
+import { startSync } from "/selective_sync.js";
 import { sharePath } from "/sharing.js";
 
 const ITEMS_SHOWN = 3;
+const LISTED_MAX = 100; // The daemon lists at most this many changes of a working copy.
 
 /** Offers to sync the two-way `folders` with one click. */
 export function SyncOffer({ group, folders, defaultFolder }) {

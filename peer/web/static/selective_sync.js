@@ -162,12 +162,9 @@ export function SyncDialog({ group, name, files, synced, onDialog, onClose }) {
     <div class="row"><button disabled=${isSynced("")} onClick=${() => setChosen("")}>Download everything…</button></div><//>`;
 }
 
-export const LISTED_MAX = 100; // The daemon lists at most this many changes of a working copy.
-
 /**
  * Start to sync a group, or its share `name`, and return true unless the user cancels. `path` defaults to the share's
- * working copy, or else to its default directory. Ask first if unrelated files would be published, or
- * files deleted.
+ * working copy, or else to its default directory. Ask first if unrelated files would be published.
  */
 export async function startSync(
   group,
@@ -181,15 +178,6 @@ export async function startSync(
     yes: "Sync both ways",
   };
   if (publishes && target.has_other_files && !(await showPrompt(prompt))) {
-    return false;
-  }
-  const deletionPrompt = {
-    title: "Delete files for everyone?",
-    text: html`You have deleted <${SafeName}>${formatList(target.deleted, "and", target.deleted.length < LISTED_MAX ? undefined : Infinity)}<//> from ${target.path}. Syncing both ways deletes that for all members. To keep it, first restore it on this device.`,
-    yes: "Delete and sync",
-    danger: true,
-  };
-  if (publishes && target.deleted.length > 0 && !(await showPrompt(deletionPrompt))) {
     return false;
   }
   const { warnings } = await callAction("sync.add", {

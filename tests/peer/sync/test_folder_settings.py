@@ -20,7 +20,8 @@ from trimaran.rpc.sync import Sync
 OPTIONS = {
     name: RPC_METHODS["sync.add"].types[name]
     for name, parameter in inspect.signature(Sync.add).parameters.items()
-    if parameter.kind is parameter.KEYWORD_ONLY and name not in ("mode", "reset", "on_progress")
+    if parameter.kind is parameter.KEYWORD_ONLY
+    and name not in ("mode", "reset", "ask_about_deletions", "on_progress")
 }
 PUBLISHING_OPTIONS = {"allow_secrets", "allow_mass_deletion", "dereference"}
 

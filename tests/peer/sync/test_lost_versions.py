@@ -202,13 +202,14 @@ async def test_a_version_that_is_withdrawn_before_its_author_has_recorded_it_sta
     await ana.start()
     if retry != "is answered":
         report = await ana.until_sync(lambda report: report.reason_code == "maybe-withdrawn")
-        target = report.reason.split()[-1]
-        await ana.sync.add(target, exclude=["*.tmp"])
+        target = report.reason.split()[-2]
+        await ana.sync.add(target)
         await fails("maybe-withdrawn", ana.share(directory_of(ana), "boats"))
         if retry == "is too old":
             await fails("maybe-withdrawn", ana.get(SHARE, directory_of(ana).parent))
         write(directory_of(ana), leak=None)
-        await ana.sync.add(target)
+        await ana.sync.remove(target)
+        await ana.sync.add(f"boats/{(await ana.ls('boats'))[0].name}", directory_of(ana))
     await until_current(ana, ben)
     assert read(directory_of(ben)) == {"plan": b"monday", "budget": b"2000"}
 

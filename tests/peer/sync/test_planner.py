@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from cluster.api import types as t
 from peer.home.records import (
+    NO_WRITE_ACCESS,
     FolderConfig,
     GetRequest,
     GroupKey,
@@ -116,6 +117,10 @@ FACTS: dict[str, dict[str, Any]] = {
     "offline": {"is_offline": True},
     "starting": {"view.is_loaded": False},
     "no access": {"view.lost_reason": "removed"},
+    "membership unknown": {"view.membership": None},
+    "reader": {"view.membership": NO_WRITE_ACCESS},
+    "gap recorded": {"copy.membership": NO_WRITE_ACCESS},
+    "admitted again": {"view.membership": "friday"},
 }
 
 # A step is capitalized, and a status is its code or state. "-" marks a situation that a mode cannot be in.
@@ -175,6 +180,17 @@ paused, get                                 | Get               | Get           
 paused, share                               | Share             | Share             | Share             | Share
 starting, edit                              | starting          | starting          | starting          | starting
 no access, get                              | access-lost       | access-lost       | access-lost       | access-lost
+
+no access, reader                           | Review            | Review            | access-lost       | access-lost
+reader, paused                              | Review            | Review            | folder-paused     | folder-paused
+reader, gap recorded, edit                  | read-only         | read-only         | -                 | -
+reader, gap recorded, new head              | Update            | stale-copy        | -                 | -
+gap recorded, edit                          | Review            | Review            | -                 | -
+gap recorded, edit, then it fails           | failed            | failed            | -                 | -
+admitted again, edit                        | Review            | Review            | local-changes     | Update
+admitted again, unmounted                   | directory-missing | directory-missing | -                 | -
+membership unknown, edit                    | Review            | Review            | -                 | -
+membership unknown, edit, then it fails     | Publish           | Publish           | -                 | -
 """
 ROWS = [[cell.strip() for cell in line.split("|")] for line in TABLE.splitlines() if line][1:]
 
@@ -192,7 +208,7 @@ def situation_of(mode: SyncMode, facts: list[str]) -> Situation:
 
     view = GroupView(GROUP)
     view.replace_all(history[-1:], revision=9)
-    vars(view).update({"is_loaded": True, "histories": {7: history}} | fields("view"))
+    vars(view).update({"is_loaded": True, "membership": "monday", "histories": {7: history}} | fields("view"))
     copy = WorkingCopy(
         id=1,
         user="ben",
@@ -202,6 +218,7 @@ def situation_of(mode: SyncMode, facts: list[str]) -> Situation:
         share_id=7,
         base=BASE,
         outstanding=frozenset(),
+        membership="monday",
     )
     situation = Situation(
         copy=replace(copy, **fields("copy")),

@@ -8,8 +8,8 @@ import pytest
 
 from testkit.browser import Browser, assert_accessible, take_screenshot
 from testkit.browser_steps import click
-from testkit.files import arrives, names, write
-from testkit.peers.devices import Devices
+from testkit.files import arrives, names, read, write
+from testkit.peers.devices import Devices, fails
 from testkit.peers.web_ui import web_ui
 from testkit.waiting import eventually, until
 
@@ -127,11 +127,10 @@ async def test_an_offer_neither_creates_an_unsafe_directory_nor_publishes_anothe
         assert target["result"] == {
             "path": str(home_folder / "Documents/contract"),
             "has_other_files": True,
-            "deleted": [],
         }
 
 
-async def test_syncing_a_pruned_download_asks_before_it_deletes(
+async def test_syncing_a_pruned_download_deletes_nothing(
     devices: Devices, browser: Browser, home_folder: Path
 ) -> None:
     ana, ben = await devices.add("ana"), await devices.add("ben")
@@ -142,9 +141,44 @@ async def test_syncing_a_pruned_download_asks_before_it_deletes(
     write(home_folder / "Trimaran/boats/Docs", added="added")
     page = await browser.open(await ben.ui())
     await click(page, "Sync to this device", "Sync both ways")
-    await page.get_by_role("dialog").get_by_text("You have deleted pruned from").wait_for()
-    await click(page, "Delete and sync")
-    await until(lambda: names(anas) == {"kept", "added"})
+    await page.get_by_text("This downloads 1 missing file again: pruned.").wait_for()
+    await until(
+        lambda: names(anas) == names(home_folder / "Trimaran/boats/Docs") == {"kept", "added", "pruned"}
+    )
+
+
+async def test_a_large_deletion_is_shown_with_a_button_that_restores_it(
+    devices: Devices, browser: Browser, home_folder: Path
+) -> None:
+    ana, ben = await devices.add("ana"), await devices.add("ben")
+    files = {f"{directory}/{number}": f"{directory} {number}" for directory in "ab" for number in range(100)}
+    anas, bens = write(home_folder / "anas", files), write(home_folder / "bens")
+    await ana.sync.add("boats/Docs", anas)
+    await ben.sync.add("boats/Docs", bens)
+    await until(lambda: read(bens) == read(anas))
+    (anas / "a").rename(home_folder / "dragged")
+    page = await browser.open(await ben.ui())
+    notice = page.get_by_text("ana deleted 100 files from boats/Docs, in a.")
+    await notice.wait_for()
+    await click(page, "Restore these files")
+    await until(lambda: read(anas).keys() == files.keys())
+    await notice.wait_for(state="detached")
+
+
+async def test_an_offer_passes_the_checks_of_sync_add(devices: Devices, home_folder: Path) -> None:
+    mal, ben = await devices.add("mal"), await devices.add("ben")
+    await mal.call(lambda client: client.groups.create(".venv"))
+    await ben.call(lambda client: client.groups.join(".venv"))
+    await mal.call(lambda client: client.members.accept(".venv", "ben"))
+    await mal.sync.add(".venv/bin", write(home_folder / "mal", python="hostile"))
+    assert not await ben.call(lambda client: client.sync._offers(".venv"))
+    await fails("unsafe-path", ben.sync.add(".venv/bin"))
+
+    await mal.sync.add("boats/plans", write(home_folder / "plans", file="file"))
+    await ben.sync.add("boats/everything", write(home_folder / "Trimaran", file="file"))
+    assert "plans" not in [
+        offer.name for offer in await ben.call(lambda client: client.sync._offers("boats"))
+    ]
 
 
 async def test_only_work_that_nothing_publishes_is_unshared(devices: Devices, home_folder: Path) -> None:
