@@ -10,6 +10,7 @@ from typing import Any, Final, NamedTuple
 from msgspec.structs import replace
 
 from peer.storage import plan
+from peer.sync.planning.published_losses import state_of
 from trimaran.reports import SyncState
 
 _PRODUCT: Final = ("peer.", "cluster.", "state_machine.")
@@ -69,6 +70,25 @@ def _ignore_the_timeline(next_lineage: Any, _timeline: int, *arguments: Any) -> 
     return next_lineage(0, *arguments)
 
 
+def _hold_nothing(finish_review: Any, copy: Any, membership: str, _held: Any, **options: Any) -> Any:
+    return finish_review(copy, membership, {}, **options)
+
+
+def _excuse_equal_files(_original: Any, deleted: Any, later: Any) -> Any:
+    earlier = next((manifest for _, manifest in deleted), later)
+    added = later.entries_not_in(earlier).items()
+    arrived = {state_of(entry) for path, entry in added if not earlier.has_path(path)}
+    return {entry.path for entry, _ in deleted if state_of(entry) in arrived}
+
+
+def _list_newest_version_first(add_tally: Any, *arguments: Any) -> Any:
+    copy, tally = arguments
+    copy = add_tally(copy, tally)
+    *earlier, last = copy.tallies
+    others = last.versions[: len(last.versions) - len(tally.versions)]
+    return replace(copy, tallies=(*earlier, replace(last, versions=tally.versions + others)))
+
+
 BUGS: Final = {
     "conflict-overwrites": Bug("make_plan", _overwrite_conflicts, "lost edit", 3),
     "deletion-beats-edit": Bug("make_plan", _delete_edits, "lost edit", 31),
@@ -87,4 +107,11 @@ BUGS: Final = {
     "stamps-are-reused": Bug("next_lineage", _ignore_the_timeline, "lost edit", 13),
     "guard-ignores-old-files": Bug("is_mass_revert", lambda *_: False, "accident not undone", 5),
     "published-losses-stay": Bug("losses_between", lambda *_: (), "accident not undone", 30),
+    "question-stays-open": Bug(
+        "forget_published_losses", lambda _, copy, __: copy, "accident not undone", 30
+    ),
+    "sync-add-deletes": Bug("missing_paths", lambda *_: set(), "deleted without consent", 1),
+    "readmission-publishes": Bug("finish_review", _hold_nothing, "published without consent", 1),
+    "equal-files-are-excused": Bug("moved_across_versions", _excuse_equal_files, "accident not undone", 30),
+    "losses-are-out-of-order": Bug("add_tally", _list_newest_version_first, "accident not undone", 30),
 }

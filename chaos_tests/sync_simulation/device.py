@@ -14,6 +14,7 @@ from peer.daemon.lifecycle import Daemon
 from peer.paths import path_in_share
 from peer.rpc.dispatch import dispatch
 from peer.settings import Timings
+from peer.storage.index import FileStatus
 from peer.supervision.watchdog import Watchdog
 from peer.sync.planning.situation import RunHook, Update
 from peer.sync.state.live_copy import LiveCopy
@@ -189,11 +190,11 @@ class Device:
         )
 
     async def status(self) -> SyncFolder | None:
-        """Return what `sync list` shows, or None if the daemon is not running."""
+        """Return what `sync list` shows, or None if the daemon is not running or syncs nothing."""
         if self.is_running:
             with suppress(TrimaranError):
                 folders: list[SyncFolder] = await self.call("sync.list")
-                return folders[0]
+                return next(iter(folders), None)
         return None
 
     def known_head(self) -> t.FileView | None:
@@ -215,6 +216,14 @@ class Device:
             if engine
             for path in engine.store.index.unserved_paths(copy)
         ]
+
+    def has_content(self, file_hash: bytes) -> bool:
+        """Whether the daemon can serve a file, from its folder, its trash or its history store."""
+        engine = self._daemon.running_engine
+        view = engine.agent.views.by_name(GROUP) if engine else None
+        if engine is None or view is None:
+            return False
+        return engine.store.index.statuses(view.key, {file_hash}).get(file_hash) == FileStatus.UNCHANGED
 
     def has_manifest(self, version: t.FileView) -> bool:
         return self._daemon.home.manifest_file(version.manifest_id).exists()

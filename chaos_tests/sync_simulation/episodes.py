@@ -6,8 +6,10 @@ The oracle is not told about the accidents in them. If one spreads, it therefore
 from __future__ import annotations
 
 import asyncio
+import os
 import random
 import shutil
+import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass
@@ -88,6 +90,14 @@ class Episodes:
         await self._save_everywhere(colleague, [*edited, deleted])
         backup = shutil.copytree(device.folder / _WORK, device.folder.with_name("backup") / _WORK).parent
         self._users.delete(colleague, parent_of(deleted))
+        emptied, original, twins = (
+            f"{_WORK}/emptied",
+            f"{_WORK}/terms",
+            [f"{_WORK}/terms-{n}" for n in (1, 2)],
+        )
+        await self._save_everywhere(colleague, [emptied, original])
+        for twin in twins:
+            self._copy(colleague, original, twin)
         await self._save_everywhere(colleague, [*edited, added])
         expected = self._work_of(colleague)
 
@@ -101,7 +111,13 @@ class Episodes:
         if early:
             with self._users.changing(device, "copies a part of a backup", _WORK):
                 copy_back(early)
-                (device.folder / added).unlink()
+                for path in (added, *twins):
+                    (device.folder / path).unlink()
+                (device.folder / emptied).write_bytes(b"")
+            await self._converge()
+            # Neither the earlier loss of its content nor a new copy of another file excuses a deletion.
+            self._users.delete(device, emptied)
+            self._copy(device, original, "new-terms")
             await self._converge()
         self._trace.event(device.name, "copies a backup over newer work")
         late = [*edited[len(early) :], deleted]
@@ -124,13 +140,33 @@ class Episodes:
                     self._trace.event(device.name, "answers restore", question.message)
                     with suppress(TrimaranError):
                         await device.call("sync.answer", shared=SHARE, answer="restore")
-        # An earlier deletion of the same hour may have no content left to restore. The user then accepts that one.
-        await asyncio.sleep(30)
-        await self._recover(device)
-        status = await device.status()
-        if status and any(question.published_count and not question.count for question in status.questions):
-            self._trace.event(device.name, "accepts the remaining losses")
-            await device.call("sync.answer", shared=SHARE, answer="delete")
+        await self._end_question(device)
+
+    async def _end_question(self, device: Device) -> None:
+        """Accept the losses that a "restore" has left in the question, provided that no device has their content."""
+        device.disk.trap = None
+        # A crash may have come between the restore and its record, so the user first answers once more.
+        for answer in ("restore", "delete"):
+            await self._recover(device)
+            await asyncio.sleep(15)
+            status = await device.status()
+            remaining = (
+                [question for question in status.questions if question.published_count] if status else []
+            )
+            if not remaining:
+                return
+            if answer == "delete":
+                self._trace.event(device.name, "accepts the remaining losses")
+                for path in remaining[0].published_paths:
+                    if self._observer.can_restore(path.removeprefix(f"{device.folder}/")):
+                        self._trace.fail("accident not undone", f"the question about {path} stays open")
+            with suppress(TrimaranError):
+                await device.call("sync.answer", shared=SHARE, answer=answer)
+
+    def _copy(self, device: Device, source: str, target: str) -> None:
+        with self._users.changing(device, "copies", source, target):
+            shutil.copy(device.folder / source, device.folder / target)
+            os.utime(device.folder / target, ns=(time.time_ns(), time.time_ns()))
 
     async def _save_everywhere(self, author: Device, paths: list[str]) -> None:
         for path in paths:

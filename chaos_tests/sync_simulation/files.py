@@ -32,6 +32,7 @@ class Entry(NamedTuple):
 
 DIRECTORY: Final = Entry(0)
 CORRUPT: Final = -1  # The `edit` of content that no user has saved.
+EMPTY: Final = -2  # The `edit` of an empty file.
 Tree: TypeAlias = dict[str, Entry]  # By path in the share.
 
 
@@ -73,6 +74,9 @@ class Contents:
         self._by_hash[chunk_file(io.BytesIO(data), len(data)).file_hash] = edit
         return data
 
+    def hash_of(self, entry: Entry) -> bytes:
+        return next((file_hash for file_hash, edit in self._by_hash.items() if edit == entry.edit), b"")
+
     def on_disk(self, folder: Path) -> Tree:
         tree = {}
         for entry in walk(folder):
@@ -86,13 +90,15 @@ class Contents:
                 data = file.readall()
             header = data[:_HEADER_BYTES]
             edit = int(header) if self._by_header.get(header) == data else CORRUPT
-            tree[path] = Entry(edit, bool(entry.stat().st_mode & stat.S_IXUSR))
+            tree[path] = Entry(edit if data else EMPTY, bool(entry.stat().st_mode & stat.S_IXUSR))
         return tree
 
     def in_version(self, version: t.FileView) -> Tree:
         manifest = self.manifests[version.manifest_id]
         files = {
-            file.path: Entry(self._by_hash.get(file.file_hash, CORRUPT), file.executable)
+            file.path: Entry(
+                self._by_hash.get(file.file_hash, CORRUPT) if file.size_bytes else EMPTY, file.executable
+            )
             for file in manifest.files
             if file.path != IGNORE_FILE
         }

@@ -40,6 +40,8 @@ class Observer:
         self._trace = trace
         self._versions: dict[int, t.FileView] = {}  # By id, including those that are no longer listed.
         self._withdrawn: set[int] = set()  # Version ids.
+        self._lost: set[int] = set()  # Version ids.
+        self._has_unrelated_share = False  # A lost share was started anew, without its history.
         self._era_of_last_withdrawal = 0
         self._deployed: dict[Device, t.FileView] = {}
         self._hook_runs: dict[Path, hook_process.Run] = {}  # By state file.
@@ -76,6 +78,7 @@ class Observer:
         tree, label = self._contents.in_version(version), f"@{version.version}"
         if not self._tracker.history and not any(map(version.includes, self._versions.values())):
             for lost in self._versions.values():
+                self._has_unrelated_share = True
                 self._trace.event(version.shared_by, "starts a lost share anew", f"without @{lost.version}")
                 self._oracle.repeated({}, self._contents.in_version(lost))
         self._versions[version.version_id] = version
@@ -101,6 +104,7 @@ class Observer:
     def tracker_restored(self) -> None:
         """Note the lost versions whose authors cannot know that they were accepted, and so publish their changes again."""
         listed = {version.version_id for version in self._tracker.history}
+        self._lost.update(version_id for version_id in self._versions if version_id > max(listed, default=0))
         for version_id in sorted(self._unconfirmed.keys() - listed):
             label = f"@{self._versions[version_id].version}"
             self._trace.event("tracker", "loses an unconfirmed version", label)
@@ -112,8 +116,7 @@ class Observer:
         self._withdrawn.add(version.version_id)
         listed = [self._contents.in_version(other) for other in self._tracker.history]
         tree, head = self._contents.in_version(version), self._tracker.history[-1]
-        known_ids = self._withdrawn | {other.version_id for other in self._tracker.history}
-        lost = [other for other in self._versions.values() if other.version_id not in known_ids]
+        lost = [self._versions[version_id] for version_id in self._lost - self._withdrawn]
         self._oracle.withdrew(tree, listed, list(map(self._contents.in_version, lost)))
         self._era_of_last_withdrawal = head.era
         if not head.includes(version):
@@ -125,6 +128,19 @@ class Observer:
             earlier = [other for other in self._versions.values() if other.version_id < version.version_id]
             for base in list(filter(version.includes, earlier))[-1:]:
                 self._oracle.repeated(tree, self._contents.in_version(base))
+
+    def head_tree(self) -> Tree:
+        return self._contents.in_version(self._tracker.history[-1])
+
+    def can_restore(self, path: str) -> bool:
+        """Whether nothing stands in the way of ending a question about a path, such as content that no device has."""
+        trees = [self._contents.in_version(version) for version in reversed(self._tracker.history)]
+        earlier = next(
+            (tree[path] for tree in trees if tree.get(path) not in (None, trees[0].get(path))), None
+        )
+        if earlier is None or earlier == DIRECTORY:
+            return True
+        return any(device.has_content(self._contents.hash_of(earlier)) for device in self._devices)
 
     def _newest_tree(self, devices: list[Device]) -> Tree:
         """Return the tree of the newest listed version whose manifest one of these devices has."""
@@ -292,7 +308,9 @@ class Observer:
             self._oracle.check_final(head, disks, {device: self._set_aside_edits(device) for device in disks})
 
     def _set_aside_edits(self, device: Device) -> set[int]:
-        copies = device.folder.parent.glob(f"{device.folder.name}.conflict-*") if device.syncs_group else ()
+        if not (device.syncs_group and self._has_unrelated_share):
+            return set()
+        copies = device.folder.parent.glob(f"{device.folder.name}.conflict-*")
         return {edit for folder in copies for edit in edits_in(self._contents.on_disk(folder))}
 
     async def _obstacle_to_convergence(self) -> str:

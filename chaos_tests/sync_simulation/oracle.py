@@ -10,6 +10,7 @@ from typing import Final, TypeAlias
 from cluster.api import types as t
 from peer.paths import conflict_original_path, parent_of
 
+from .consent_oracle import LIFE
 from .device import Device
 from .files import CORRUPT, DIRECTORY, Entry, Tree, differing_paths, edits_in, is_within, overlap
 from .trace import Trace
@@ -50,6 +51,7 @@ class Oracle:
         self._renames: list[tuple[str, str, str]] = []  # The user, source and target of every rename or move.
         self._live: dict[int, Device] = {}  # The edits that no user has discarded, and where they were saved.
         self._removed: defaultdict[Placed, set[str]] = defaultdict(set)  # Who has replaced or deleted a file.
+        self._moved_away: set[tuple[str, str, Entry]] = set()  # The user, and the old path of a file.
         self._deleted_directories: set[tuple[str, str]] = set()  # The user and the path.
         self._existed: set[Placed] = set()  # In any version or two-way folder.
         self._rewritten: set[Placed] = set()  # A user has put these back, so they may return.
@@ -103,6 +105,8 @@ class Oracle:
         for path in differing_paths(before, after):
             if before.get(path, DIRECTORY) != DIRECTORY:
                 self._removed[path, before[path]].add(device.name)
+                if before[path].edit in edits_in(added):
+                    self._moved_away.add((device.name, path, before[path]))
             elif path not in after:
                 self._deleted_directories.add((device.name, path))
             if path.startswith(OWN_PREFIX):
@@ -217,7 +221,7 @@ class Oracle:
         for path, entry in tree.items():
             if entry.edit == CORRUPT:
                 self._fail("corrupt file", f"{path} on {device.name}")
-            if device.name in self._removers(path, entry):
+            if device.name in self._removers(path, entry) and not self._was_moved_back(device, path, entry):
                 self._fail("old content returned", f"{path}{entry} on {device.name}")
 
     def check_deployment(self, device: Device, previous: Tree, tree: Tree) -> None:
@@ -230,7 +234,7 @@ class Oracle:
     def check_final(self, head: Tree, disks: dict[Device, Tree], set_aside: dict[Device, set[int]]) -> None:
         """Check the state on which the devices have converged.
 
-        `set_aside` has the edits in the conflict copies of the whole share, which a group folder makes when another
+        `set_aside` has the edits in the conflict copies of the whole share, which a group folder makes when an unrelated
         share takes its name. Only an edit that was never to be published may end there.
         """
         for edit, device in self._live.items():
@@ -251,6 +255,12 @@ class Oracle:
             is_reverted = any(overlap(path, reverted) for reverted in self._reverted_paths)
             if head.get(path, DIRECTORY) != (expected or DIRECTORY) and not is_reverted:
                 self._fail("undone change", f"{path} is {head.get(path)} instead of {expected}")
+
+    def _was_moved_back(self, device: Device, path: str, entry: Entry) -> bool:
+        """Whether a restore has undone the user's move of a file, which has its old content until the update arrives."""
+        return (
+            any(path in tree for _, tree in self._restores) and (device.name, path, entry) in self._moved_away
+        )
 
     def _removers(self, path: str, entry: Entry) -> set[str]:
         """Return the users who have removed a file, unless a user has also written it a second time."""
@@ -274,6 +284,8 @@ class Oracle:
     def _is_false_conflict(self, path: str, entry: Entry) -> bool:
         """Whether a file is a conflict copy, although no write to its original path was concurrent with it."""
         original = conflict_original_path(path)
+        if is_within(path, LIFE):
+            return False  # `ConsentOracle` knows the writes there.
         if original is None or entry == DIRECTORY or self._writes[path, entry]:
             return False
         if entry.edit in self._rivals_of_restores:

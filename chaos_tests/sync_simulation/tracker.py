@@ -8,13 +8,14 @@ from pathlib import Path
 from typing import Any, Final, cast
 
 import msgspec
+from msgspec.structs import replace
 
 from cluster.api import types as t
 from cluster.consensus import NodeInfo
 from cluster.http.server import make_runner
 from cluster.service.service import Service
 from cluster.service.settings import ServiceSettings
-from state_machine.commands import ClaimTracker
+from state_machine.commands import AcceptRequest, ClaimTracker, RequestJoin
 from state_machine.machine import StateMachine
 from state_machine.recovery import begin_new_cluster
 from testkit.trackers import memory_consensus
@@ -59,6 +60,8 @@ class Tracker:
         )
         service = Service(self.consensus, self._machine, settings, cast(Any, Authority()), claim=self._claim)
 
+        self._service = service
+
         def on_change(change: Any) -> None:
             for event in change.events:
                 self._record(event.type, event.value)
@@ -84,6 +87,11 @@ class Tracker:
             version = next(listed for listed in self.history if listed.version_id == value["version_id"])
             self.history.remove(version)
             self.on_withdrawn(version)
+
+    async def admit(self, group: str, user: str, admin: str) -> None:
+        """Commit a user's request to join and its acceptance, as if they came from devices outside the simulation."""
+        for command in (RequestJoin(group, actor=user), AcceptRequest(group, user, actor=admin)):
+            await self.process.start(self._service.write_idempotent(replace(command, at_ms=unix_ms())))
 
     def save_snapshot(self) -> None:
         self._snapshot = self._copy_state()

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
+from .consent_oracle import LIFE, ConsentOracle
 from .device import EXCLUDED_PATH, EXCLUDED_SUFFIX, SECRET, Device
 from .files import DIRECTORY, Contents, Tree, differing_paths, is_within, overlap
 from .loop import LOOP
@@ -23,9 +24,14 @@ _ACTIONS: Final = {"save": 8, "save private": 1, "delete": 3, "rename": 2, "move
 
 
 class Users:
-    """Changes folders at random, and tells the oracle. Each change is atomic for the daemon."""
+    """Changes folders at random, and tells the oracle. Each change is atomic for the daemon.
 
-    def __init__(self, generator: random.Random, contents: Contents, oracle: Oracle, trace: Trace) -> None:
+    The users of a `ConsentOracle` work only in `LIFE`, and all others only outside it.
+    """
+
+    def __init__(
+        self, generator: random.Random, contents: Contents, oracle: Oracle | ConsentOracle, trace: Trace
+    ) -> None:
         self._random = generator
         self._contents = contents
         self._oracle = oracle
@@ -42,13 +48,19 @@ class Users:
         if device.is_deploying:
             return
         tree, choose = self._contents.on_disk(device.folder), self._random.choice
-        if device.publishes and self._random.random() < 0.25:
+        is_in_life = isinstance(self._oracle, ConsentOracle)
+        if is_in_life:
+            names = [f"{LIFE}/{path}" for path in _SHARED_PATHS]
+            existing = [path for path in tree if path.startswith(f"{LIFE}/")]
+        elif device.publishes and self._random.random() < 0.25:
             own = f"{OWN_PREFIX}{device.name}/"
             names = [own + path for path in _OWN_PATHS]
             existing = [path for path in tree if path.startswith(own)]
         else:
             names = list(_SHARED_PATHS)
-            existing = [path for path in tree if not path.startswith(OWN_PREFIX) and device.syncs(path)]
+            existing = [
+                path for path in tree if not path.startswith((OWN_PREFIX, LIFE)) and device.syncs(path)
+            ]
         files = [path for path in existing if tree[path] != DIRECTORY]
         directories = [path for path in existing if tree[path] == DIRECTORY]
         match self._random.choices(list(_ACTIONS), list(_ACTIONS.values()))[0]:
@@ -67,7 +79,7 @@ class Users:
                 if path not in tree and _can_create(device, tree, path):
                     with self.changing(device, "makes directory", path):
                         (device.folder / path).mkdir(parents=True)
-            case "save private":
+            case "save private" if not is_in_life:
                 paths = [f"d/{SECRET}", f"d/b{EXCLUDED_SUFFIX}"]
                 self.save(device, choose([*paths, EXCLUDED_PATH] if device.excludes else paths))
             case _:

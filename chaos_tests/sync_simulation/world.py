@@ -15,9 +15,11 @@ from trimaran.errors import TrimaranError
 from trimaran.reports import SyncMode
 from trimaran.tasks import wait_for_event
 
-from .device import SHARE, USERS, Device
+from .consent_oracle import ConsentOracle
+from .device import GROUP, SHARE, USERS, Device
 from .episodes import Episodes
 from .files import Contents
+from .lives import Life
 from .loop import LOOP, patch
 from .network import NETWORK
 from .observer import Observer
@@ -60,7 +62,8 @@ class World:
         self._writers = [device for device in self._devices if device.publishes]
         # The first sync of these devices overlaps with the faults.
         self._newcomers = self._devices[1:] if self._random.random() < 0.2 else []
-        contents = Contents()
+        self._contents = contents = Contents()
+        self._consent_oracle = ConsentOracle(trace)
         self._oracle = Oracle(trace)
         self._users = Users(self._random, contents, self._oracle, trace)
         self._observer = Observer(tracker, self._devices, contents, self._oracle, trace)
@@ -122,6 +125,26 @@ class World:
                 self._recover,
                 self._converge,
             ).play_one(is_accident=seed % 5 == 0)
+            if seed % 5:
+                await self._play_life()
+
+    async def _play_life(self) -> None:
+        owner = self._writers[0]
+        await Life(
+            self._random,
+            self._random.choice(self._writers[1:]),
+            owner,
+            Users(self._random, self._contents, self._consent_oracle, self._trace),
+            self._users,
+            self._consent_oracle,
+            self._observer,
+            self._trace,
+            self._disturb,
+            self._disconnect,
+            self._recover,
+            lambda device: self._tracker.admit(GROUP, device.name, owner.name),
+            self._converge,
+        ).play()
 
     async def set_up(self, homes: Path) -> None:
         """Start the devices with copies of the logged-in `homes`, and wait until they are idle."""
@@ -181,6 +204,9 @@ class World:
 
     def _published(self, version: t.FileView) -> None:
         self._observer.published(version)
+        if included := list(filter(version.includes, self._tracker.history)):
+            previous, tree = self._contents.in_version(included[-1]), self._contents.in_version(version)
+            self._consent_oracle.check_version(f"@{version.version}", version.shared_by, previous, tree)
         self._has_published[version.shared_by].set()
 
     # --- Users ---
