@@ -169,6 +169,7 @@ class Question(FrozenStruct):
     # The first 100 losses that this device had published in the hour before it asked. "restore" undoes them too.
     published_paths: list[str] = []
     published_count: int = 0
+    deleted_paths: list[str] = []  # For "earlier-changes", those of `paths` that were deleted.
 
 
 class Deletion(FrozenStruct):

@@ -12,7 +12,10 @@ from collections import Counter
 from collections.abc import Container, Iterator
 from typing import Final
 
+from msgspec.structs import replace
+
 from peer.home.records import FolderConfig
+from peer.paths import outermost_paths
 from peer.sync.planning.consent import EARLIER_CHANGE
 from peer.sync.state.copies import HeldPaths
 from trimaran.formatting import format_count
@@ -81,18 +84,23 @@ def _questions(held: HeldPaths, folder: FolderConfig) -> Iterator[Question]:
 
 def _earlier_changes_question(held: HeldPaths, paths: list[str], folder: FolderConfig) -> Question:
     message, answers = QUESTIONS[EARLIER_CHANGE.code]
-    deleted = sum(
-        change.is_earlier and change.kind == "deleted" and path in issues
-        for live, issues in held.items()
+    deleted = set(paths) & {
+        live.copy.path.removesuffix(live.copy.top) + path
+        for live in held
         for path, change in live.copy.held.items()
-    )
-    counts = {"deleted": deleted, "added or changed": len(paths) - deleted}
+        if change.kind == "deleted"
+    }
+    counts = {"deleted": len(deleted), "added or changed": len(paths) - len(deleted)}
     actions = " and ".join(f"{verb} {format_count(count, 'item')}" for verb, count in counts.items() if count)
-    if deleted == len(paths):
+    if len(deleted) == len(paths):
         answers = answers | {"share": "Delete for everyone", "restore": "Bring back"}
     if not folder.receives:
         answers = {"share": answers["share"]}
-    return _question(EARLIER_CHANGE.code, message.format(actions), paths, answers, [])
+    # Only the first paths are shown, and one private file must not hide among the contents of a deleted directory.
+    outermost = outermost_paths(set(paths))
+    paths = sorted(paths, key=lambda path: (path not in outermost, path in deleted))
+    question = _question(EARLIER_CHANGE.code, message.format(actions), paths, answers, [])
+    return replace(question, deleted_paths=[path for path in question.paths if path in deleted])
 
 
 def _paths(held: HeldPaths, codes: Container[str]) -> list[str]:

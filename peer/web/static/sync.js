@@ -277,7 +277,9 @@ function Question({ folder, question }) {
   const { id, message, answers } = question;
   const count = question.count + question.published_count;
   const names = [
-    ...question.paths.map((path) => shortPath(folder, path)),
+    ...question.paths.map(
+      (path) => shortPath(folder, path) + (question.deleted_paths.includes(path) ? " (deleted)" : ""),
+    ),
     ...question.published_paths.map((path) => `${shortPath(folder, path)} (already published)`),
   ];
   const send = (answer) => callAction("sync.answer", { shared: targetOf(folder), answer, question: id });

@@ -207,6 +207,8 @@ async def test_the_changes_of_a_returning_member_are_one_question(
         write(team.bens, {"d/0": None, "d/1": "edited", "job/offer": "private"})
     asked = await team.ben.until_asked(KIND, 16)
     assert "deleted 13 items and added or changed 3 items" in asked.message
+    assert asked.paths[:3] == [str(team.bens / path) for path in ("d/1", "job", "a")]
+    assert asked.deleted_paths[0] == str(team.bens / "a")
     await team.ben_publishes_only_later_work()
     write(team.anas, news="news")
     await arrives(team.bens / "news", "news")
