@@ -91,8 +91,8 @@ class ConsentOracle:
         if missing and author == self._device.name:
             self._fail("deleted without consent", f"{label} lacks #{min(missing)}")
 
-    def end(self, head: Tree, *, has_moves: bool = True) -> None:
-        """Check the version on which the devices have converged. `has_moves` says that moves must not leave copies."""
+    def end(self, head: Tree) -> None:
+        """Check the version on which the devices have converged."""
         tree = self._part_of(head)
         required = self._protected() | (self._written - self._discarded if self._allows_writes else set())
         if missing := required - edits_in(tree):
@@ -110,9 +110,7 @@ class ConsentOracle:
             ):
                 self._fail("false conflict", describe(tree))
             counts, expected = (Counter(entry.edit for entry in one.values()) for one in (tree, files))
-            if has_moves and any(
-                counts[edit] > count for edit, count in (expected | self._counts_before()).items()
-            ):
+            if any(counts[edit] > count for edit, count in (expected | self._counts_before()).items()):
                 self._fail("old content returned", f"a moved file is in {describe(tree)} twice")
         self._device = None
 

@@ -200,11 +200,12 @@ class Life:
         await self._answer(answer)
         if answer == "ignore":
             await self._wait("the folder settles", self._has_settled)
-            self._oracle.consent(to_deletions=False)
             await self._run(
                 "selects all paths again", "sync.add", shared=SHARE, reset=("exclude",), exclude=excluded
             )
-        await self._finish(has_moves=answer != "ignore")
+            await self._wait("the question returns", self._questions)
+            await self._answer("restore")
+        await self._finish()
 
     # --- What the users do ---
 
@@ -267,9 +268,9 @@ class Life:
 
     # --- Waiting ---
 
-    async def _finish(self, *, has_moves: bool = True) -> None:
+    async def _finish(self) -> None:
         await self._converge()
-        self._oracle.end(self._observer.head_tree(), has_moves=has_moves)
+        self._oracle.end(self._observer.head_tree())
 
     async def _questions(self) -> list[Question]:
         status = await self._device.status()

@@ -167,7 +167,7 @@ class SyncEngine:
         self.reconciler = Reconciler(agent, store.home, offers, copies, manifests, steps, tasks)
 
         self.folders = Folders(agent, store, trash, copies, scanner, hooks, top_level, consent_guard)
-        self.answers = Answers(copies, rewinder, self.folders)
+        self.answers = Answers(copies, rewinder, self.folders, self.deselection)
         self.gets = Gets(agent, downloads, copies, renames, binder, tasks)
         self.shares = Shares(agent, offers, copies, renames, share_publisher, self.folders)
         self._watcher = Watcher(copies, scanner, top_level.scan, tasks, agent.timings)

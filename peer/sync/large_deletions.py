@@ -8,12 +8,16 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import random
 import time
 from collections import Counter
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from itertools import islice, pairwise, starmap
 from typing import Final
+
+from msgspec.structs import replace
 
 from cluster.api import types as t
 from peer.download.downloads import Downloads
@@ -24,6 +28,7 @@ from peer.sync.planning.deletions import count_unreplaced, entry_changes, files_
 from peer.sync.state import transitions
 from peer.sync.state.copies import WorkingCopies
 from peer.sync.state.live_copy import LiveCopy
+from peer.version_fates import has_withdrawal_since
 from trimaran.errors import TrimaranError
 from trimaran.tasks import TaskSet
 
@@ -70,7 +75,9 @@ class LargeDeletions:
             found = []
             if len(deleted) >= FILES_MIN:
                 await self._fetch_manifests(versions[:-1])
-                found = await asyncio.to_thread(list, self._attribute(deleted, earlier, versions))
+                found = await asyncio.to_thread(
+                    list, self._attribute(deleted, [base, *versions], earlier, live.head or versions[-1])
+                )
             noted = live.copy.large_deletions
             undone = await asyncio.to_thread(_undone, noted, versions[-1], latest)
         except OSError as error:
@@ -91,20 +98,23 @@ class LargeDeletions:
                             await self._downloads.fetch_manifest(version, patience_seconds=0)
 
     def _attribute(
-        self, deleted: set[str], earlier: Manifest, versions: Sequence[t.FileView]
+        self, deleted: set[str], versions: Sequence[t.FileView], earlier: Manifest, head: t.FileView
     ) -> Iterator[LargeDeletion]:
-        """Yield the large deletions among the `versions` that follow `earlier`, and remove them from `deleted`. Blocks."""
-        unread: list[t.FileView] = []
-        for version in versions:
-            unread.append(version)
+        """Yield the large deletions from one version to the next, and remove their paths from `deleted`. Blocks.
+
+        `earlier` is the manifest of the first version.
+        """
+        span = [versions[0]]
+        for version in versions[1:]:
+            span.append(version)
             if (manifest := self._store.manifest(version.manifest_id)) is None:
                 continue
             changes = entry_changes(earlier, manifest)
             paths = deleted & changes.deleted.keys()
             deleted -= paths
             if count_unreplaced(paths, files_among(changes.added), earlier, manifest) >= FILES_MIN:
-                yield _describe(sorted(paths), unread)
-            earlier, unread = manifest, []
+                yield _describe(sorted(paths), earlier, span, head)
+            earlier, span = manifest, [version]
 
 
 def current_deletions(deletions: Collection[LargeDeletion]) -> list[LargeDeletion]:
@@ -112,48 +122,62 @@ def current_deletions(deletions: Collection[LargeDeletion]) -> list[LargeDeletio
     return [deletion for deletion in deletions if abs(time.time() - deletion.noted_at) < SHOWN_SECONDS]
 
 
-def _describe(paths: Sequence[str], versions: Sequence[t.FileView]) -> LargeDeletion:
+def version_numbers(deletion: LargeDeletion, history: Sequence[t.FileView]) -> tuple[int, int] | None:
+    """Return the numbers of the first and the last listed version in which a deletion shows, or None if there are none."""
+    later = [version for version in history if version.version_id > deletion.after_id]
+    last = next((version for version in later if version.version_id >= deletion.last_id), None)
+    return None if last is None else (later[0].version, last.version)
+
+
+def _describe(
+    paths: Sequence[str], earlier: Manifest, span: Sequence[t.FileView], head: t.FileView
+) -> LargeDeletion:
+    """Describe a deletion from `earlier`. `span` has the version of that manifest, and then those that may have deleted."""
+    authors = {version.shared_by for version in span[1:]}
+    for previous, version in pairwise(span):
+        if version.parent_id != previous.version_id and has_withdrawal_since(head, previous.version_id):
+            authors.add("")
     directories = Counter(path.partition("/")[0] for path in paths if "/" in path)
+    # The author must not be able to end the notice by bringing back a few files that can be foreseen.
+    samples = filter(None, map(earlier.find, random.sample(paths, SAMPLES_MAX)))
     return LargeDeletion(
-        first_version=versions[0].version,
-        last_version=versions[-1].version,
-        authors=tuple(sorted({version.shared_by for version in versions})),
+        after_id=span[0].version_id,
+        last_id=span[-1].version_id,
+        authors=tuple(sorted(authors)),
         count=len(paths),
         directories=dict(directories.most_common(DIRECTORIES_MAX)),
-        samples=tuple(paths[:: len(paths) // SAMPLES_MAX][:SAMPLES_MAX]),
+        samples={file.path: file.file_hash for file in samples},
         noted_at=time.time(),
     )
 
 
 def _undone(noted: Collection[LargeDeletion], version: t.FileView, manifest: Manifest) -> list[LargeDeletion]:
+    def is_back(path: str, file_hash: bytes) -> bool:
+        return (file := manifest.find(path)) is not None and file.file_hash == file_hash
+
     return [
         deletion
         for deletion in noted
-        if version.version > deletion.last_version and all(map(manifest.has_path, deletion.samples))
+        if version.version_id > deletion.last_id and all(starmap(is_back, deletion.samples.items()))
     ]
 
 
 def _combined(deletions: Collection[LargeDeletion]) -> tuple[LargeDeletion, ...]:
     """Return the latest deletions, in which the consecutive versions of one slow deletion count as one."""
     combined: list[LargeDeletion] = []
-    for deletion in sorted(deletions, key=lambda deletion: (deletion.first_version, deletion.noted_at)):
+    for deletion in sorted(deletions, key=lambda deletion: (deletion.after_id, deletion.noted_at)):
         last = combined[-1] if combined else None
-        if last is not None and deletion.last_version <= last.last_version:
+        if last is not None and deletion.last_id <= last.last_id:
             continue  # A repeated update has found it again.
-        if last is None or (deletion.first_version, deletion.authors) != (
-            last.last_version + 1,
-            last.authors,
-        ):
+        if last is None or (deletion.after_id, deletion.authors) != (last.last_id, last.authors):
             combined.append(deletion)
             continue
         directories = Counter(last.directories) + Counter(deletion.directories)
-        combined[-1] = LargeDeletion(
-            first_version=last.first_version,
-            last_version=deletion.last_version,
-            authors=last.authors,
+        combined[-1] = replace(
+            deletion,
+            after_id=last.after_id,
             count=last.count + deletion.count,
             directories=dict(directories.most_common(DIRECTORIES_MAX)),
-            samples=(last.samples + deletion.samples)[::2],
-            noted_at=deletion.noted_at,
+            samples=dict(islice((last.samples | deletion.samples).items(), 0, None, 2)),
         )
     return tuple(combined[-NOTED_MAX:])

@@ -59,7 +59,7 @@ class Rewinder:
         await self._commit(live, live.local.observation.stale, transitions.recheck)
 
     async def undo_held_changes(self, live: LiveCopy, paths: Collection[str]) -> None:
-        """Rewind the paths that the loss guard holds. A file that the user has edited since stays as it is."""
+        """Rewind those of the paths that are still held. An edit ends the hold of a loss, but not of an earlier change."""
         await live.in_thread(live.replay_journal)  # This is no step, so the reconciler has not done that.
         await self._scanner.scan(live)
         held = {

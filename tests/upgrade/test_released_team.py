@@ -9,6 +9,8 @@ from pathlib import Path
 import pytest
 
 from state_machine.cluster_version import CLUSTER_VERSION_MAX
+from testkit.files import read, write
+from testkit.network.ports import free_base_port
 from testkit.processes import ROOT, kill_daemon
 from testkit.upgrades.releases import RELEASED_COMMITS, Installation, read_released
 from testkit.upgrades.team import Member, running_team, upgrade_team, wait_for
@@ -61,3 +63,33 @@ def test_the_released_golden_files_are_those_of_the_release(release: str) -> Non
         for entry in filter(tarfile.TarInfo.isfile, archive):
             kept = ROOT / "tests/formats/released" / release / Path(entry.name).name
             assert kept.read_bytes() == archive.extractfile(entry).read(), kept
+
+
+@pytest.mark.ci_cases(LATEST_RELEASE)
+def test_a_folder_that_a_release_has_stopped_publishes_no_deletion(
+    tmp_path: Path, released: Installation, current: Installation
+) -> None:
+    ana, ben = Member(tmp_path / "ana", released), Member(tmp_path / "ben", released)
+    ana.start("--name", "ana", "--base-port", str(free_base_port(1)))
+    ana.answer("group", "create", "crew")
+    ben.answer("join", "--name", "ben", TRIMARAN_INVITE=ana.answer("invite", "create", "crew")["link"])
+    ana.answer("sync", "add", "crew/work", write(ana.work, kept="kept", deleted="deleted"))
+    ben.answer("sync", "add", "crew/work", ben.work)
+    wait_for(
+        "the first sync",
+        lambda: ben.folder()["sync_state"] == "up-to-date" and read(ben.work) == read(ana.work),
+    )
+    ben.answer("sync", "remove", "crew/work")
+    write(ben.work, deleted=None, added="added")
+    ben.installation = current
+    ben.answer("sync", "add", "crew/work", ben.work, "--yes")
+    ana.wait_for_file("added", "added")
+    ben.wait_for_file("deleted", "deleted")
+
+    # The earlier tracker lists all members, which is enough to notice a removal that the device has missed.
+    ben.answer("stop")
+    ana.answer("member", "remove", "crew", "ben", "--yes")
+    write(ben.work, private="private")
+    ben.answer("join", TRIMARAN_INVITE=ana.answer("invite", "create", "crew")["link"])
+    wait_for("the question", lambda: ben.folder()["questions"])
+    assert read(ana.work).keys() == {"kept", "deleted", "added"}

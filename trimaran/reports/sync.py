@@ -179,7 +179,9 @@ class Deletion(FrozenStruct):
     versions: (
         str  # The versions that deleted the files, as "N" or "N-M". `restore` takes this as `deleted_in`.
     )
-    authors: list[str]  # There are several only if no device has sent the manifests that tell them apart.
+    authors: list[
+        str
+    ]  # There are several if the manifests that tell them apart are unavailable. "" is unknown.
     count: int
     message: str
     restore_command: str
@@ -212,6 +214,7 @@ class SyncFolder(FolderOptions, FolderKind):
     # "USER/DEVICE" or "USER/DEVICE (offline)".
     waiting_for: list[str] = []
     warnings: tuple[str, ...] = ()  # Set only by `sync.add`.
+    new_question: str = ""  # The id of the question that `sync.add` has raised with `ask_about_deletions`.
     changes: tuple[str, ...] = ()  # What `sync.add` or `sync.move` has changed, one line each.
     reason: str = ""  # Why syncing is stalled. Empty while it works.
     reason_code: str = ""  # For example "starting", "directory-missing", "access-lost" or "group-replaced".

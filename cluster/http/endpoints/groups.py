@@ -87,10 +87,15 @@ def _members_page(service: Service, request: Request, only: str) -> tuple[list[t
     """
     # The roles are declared from highest to lowest. `role_epoch` is the revision at which a role began.
     roles = get_args(t.ROLE)
+    if only:
+        member = service.state.members.get(request.group, only)
+        members = {} if member is None or member.is_key else {only: member}
+    else:
+        members = service.state.human_members(request.group)
     return paginate(
         service,
         request,
-        [item for item in service.state.human_members(request.group).items() if only in ("", item[0])],
+        members.items(),
         key=lambda item: (roles.index(item[1].role), f"{item[1].role_epoch:020}/{item[0]}"),
         view=lambda item: t.MemberView(user=item[0], role=item[1].role, since=rfc3339(item[1].since_ms)),
     )

@@ -65,7 +65,7 @@ async def _free_space(host: Host, live: LiveCopy, folder: FolderConfig, patterns
         contents = await asyncio.to_thread(
             lambda: {row.content for path, row in rows if selector.selects(path)}
         )
-        trashed = await engine.sync.deselection.trash_unchanged(live, folder, selector)
+        trashed = await engine.sync.deselection.trash_unchanged(live, folder, selector, "deselected them")
         if not await asyncio.to_thread(copy.exists):
             await engine.sync.copies.discard_download(live)
             await engine.sync.copies.forget(live, keeps_offers=True)

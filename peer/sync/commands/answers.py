@@ -5,16 +5,20 @@ from __future__ import annotations
 import asyncio
 from dataclasses import dataclass
 
-from peer.home.records import FolderConfig
+from peer.home.records import FolderConfig, Selection
 from peer.paths import outermost_paths, path_in_share
 from peer.patterns import DEFAULT_IGNORES, Patterns
 from peer.storage.ignores import WITHHELD
+from peer.storage.plan import Selector
 from peer.sync.change_log import log_paths, subject_of
+from peer.sync.commands.deselection import Deselection
 from peer.sync.commands.folders import Folders
+from peer.sync.planning.consent import EARLIER_CHANGE
 from peer.sync.private_paths import ignores_of
 from peer.sync.rewind import Rewinder
 from peer.sync.state import folder_settings, transitions
 from peer.sync.state.copies import HeldPaths, WorkingCopies
+from peer.sync.state.live_copy import LiveCopy
 from peer.sync.status.questions import ACCIDENT_ANSWERS
 from trimaran.reports import Answer
 from trimaran.values import exact_pattern
@@ -25,6 +29,7 @@ class Answers:
     _copies: WorkingCopies
     _rewinder: Rewinder
     _folders: Folders
+    _deselection: Deselection
 
     async def apply(self, folder: FolderConfig, held: HeldPaths, kind: str, answer: Answer) -> FolderConfig:
         """Answer a question for the `held` paths of its kind, and return the folder with its new settings.
@@ -43,6 +48,8 @@ class Answers:
             if answer == "restore":
                 async with self._copies.suspended(live):
                     await self._rewinder.undo_held_changes(live, paths)
+                    if kind == EARLIER_CHANGE.code:
+                        await self._trash_written_files(live, folder, paths)
             elif answer == "ignore":
                 settings = _with_paths(settings, "exclude", sorted(outermost_paths(set(paths))))
             elif kind == "secrets":
@@ -57,8 +64,23 @@ class Answers:
                 await self._copies.save(live)
         if settings != folder:
             await self._folders.change(folder, settings)
+        for live, issues in held.items() if (kind, answer) == (EARLIER_CHANGE.code, "ignore") else ():
+            async with live.lock:
+                live.apply(
+                    transitions.set_changes_aside, [path for path in issues if issues[path].code == kind]
+                )
+            await self._copies.save(live)
         await self._folders.scan(settings)
         return settings
+
+    async def _trash_written_files(self, live: LiveCopy, folder: FolderConfig, paths: list[str]) -> None:
+        """Remove rewound files at once. The update may have to wait for a device, and a save would publish them."""
+        patterns = tuple(
+            exact_pattern(path_in_share(path)) for path in outermost_paths(set(paths)) if "/" in path
+        )
+        if patterns:
+            selector = Selector(Selection(patterns))
+            await self._deselection.trash_unchanged(live, folder, selector, "has undone their changes")
 
 
 def _with_paths(settings: FolderConfig, option: str, paths: list[str]) -> FolderConfig:

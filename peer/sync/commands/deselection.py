@@ -31,11 +31,11 @@ class Deselection:
     _scanner: Scanner
 
     async def trash_unchanged(
-        self, live: LiveCopy, folder: FolderConfig, selector: Selector
+        self, live: LiveCopy, folder: FolderConfig, selector: Selector, action: str
     ) -> list[TrashRow]:
         """Move the files that match `selector` and have no local changes to the trash, and return their entries.
 
-        The entries are not served, and edited files keep their merge base. Raises
+        The entries are not served, and edited files keep their merge base. `action` tells the log what the user did. Raises
         `TrimaranError` and `OSError`.
         """
         store = self._store
@@ -60,7 +60,7 @@ class Deselection:
             trashed = [entry.path for entry in outcome.trashed]
             log_paths(
                 subject_of(live.copy),
-                "deleted {} on this device only, because the user deselected them",
+                f"deleted {{}} on this device only, because the user {action}",
                 trashed,
             )
             live.commit_update(outcome.rows, transitions.recheck)

@@ -51,12 +51,12 @@ log = logging.getLogger("trimaran.peer.sync")
 LINK_POLL_SECONDS: Final = 2.0
 # What becomes of the files that were deleted while a folder did not publish: they are downloaded again, become a
 # question, or are deleted for the group.
-Deletions: TypeAlias = Literal["download", "ask", "publish"]
+DeletionPolicy: TypeAlias = Literal["download", "ask", "publish"]
 
 
 class AddedFolder(NamedTuple):
     folder: FolderConfig  # As saved.
-    missing: list[str]  # The index paths of the deleted files that it downloads again.
+    missing: list[str]  # The index paths of the deleted files that it downloads again, or asks about.
 
 
 @dataclass(eq=False)
@@ -108,6 +108,13 @@ class Folders:
         return [
             folder for folder in self._copies.all_folders() if folder.group.name == group and has_name(folder)
         ]
+
+    def publishing_predecessor(self, folder: FolderConfig) -> FolderConfig | None:
+        """Return the folder that already publishes the same share from a folder's path, under either of its names."""
+        for other in self.matching(folder.group.name, folder.name):
+            if (other.group, other.path) == (folder.group, folder.path) and other.publishes:
+                return other
+        return None
 
     async def check(self, folder: FolderConfig, moved_from: FolderConfig | None = None) -> None:
         """Reject a folder that cannot be synced. Nothing is changed."""
@@ -207,7 +214,7 @@ class Folders:
                 live.failures.clear()
         return await asyncio.to_thread(self._save, folder, previous)
 
-    async def add(self, folder: FolderConfig, *, deletions: Deletions = "download") -> AddedFolder:
+    async def add(self, folder: FolderConfig, *, deletions: DeletionPolicy = "download") -> AddedFolder:
         """Start syncing a checked folder in place of those that it `_replaces`.
 
         `deletions` applies if the folder is two-way, and takes over files that were in no folder that publishes.
@@ -248,19 +255,16 @@ class Folders:
             previous = None
         # A restarted service repeats `sync add`, which must not undo what has happened in a two-way folder. A directory
         # that is gone, or empty without its metadata, is no longer synced, and adding it is how the user starts again.
-        was_two_way = previous is not None and previous.is_two_way and previous.name == folder.name
-        continues = (
-            was_two_way
-            and folder.is_two_way
-            and await asyncio.to_thread(folder_settings.has_content, folder.path)
-        )
+        running = self.publishing_predecessor(folder)
+        continues = running is not None and running.is_two_way and folder.is_two_way
+        continues = continues and await asyncio.to_thread(folder_settings.has_content, folder.path)
         await asyncio.to_thread(_prepare_directory, folder, self._own_copy_paths(folder))
         for other in copies.all_folders():
             if other is not previous and _replaces(folder, other):
                 await self._remove(other)
         # A group folder does this only once. After a crash, a saved folder that lacked its records would create others.
-        if (folder.is_single_share or previous is None) and not continues:
-            await self._review_records(folder, is_new=previous is None)
+        if folder.is_single_share or previous is None:
+            await self._review_records(folder, is_new=previous is None, continues=continues)
         folder = await self._replace(previous, folder)
         if folder != previous:
             log.info("the user has added the %s folder %r for %s", folder.mode, folder.path, folder.target)
@@ -313,8 +317,11 @@ class Folders:
             if folder.is_group_folder or folder.name in (live.name, live.copy.synced_as)
         }
 
-    async def _review_records(self, folder: FolderConfig, *, is_new: bool) -> None:
-        """Decide which working copies a folder takes over, so that it inherits no unrelated merge base."""
+    async def _review_records(self, folder: FolderConfig, *, is_new: bool, continues: bool) -> None:
+        """Decide which working copies a folder takes over, so that it inherits no unrelated merge base.
+
+        If it `continues` a two-way folder, it keeps that folder's working copy in any state.
+        """
         copies = self._copies
         for live in self._occupants(folder):
             copy = live.copy
@@ -323,6 +330,7 @@ class Folders:
             is_wanted = folder.is_group_folder or live.name == folder.name
             # A folder keeps its renamed share. If it only receives, the owner decides which share may follow.
             is_wanted |= not is_new and folder.receives and copy.synced_as == folder.name
+            is_kept = continues and is_wanted and live.own_folder is not None
             live.apply(transitions.join_folder, folder.name if is_wanted else "")
             # A record is obsolete in three cases: its share was deleted and this folder would publish it
             # anew, it is a download of another share, or none of its files is left and this folder can
@@ -331,7 +339,9 @@ class Folders:
             is_obsolete |= not is_wanted and not copy.is_source
             if not is_obsolete and is_wanted and folder.receives and copy.base is not None:
                 is_obsolete = not await asyncio.to_thread(self._has_any_path, copy)
-            if is_obsolete and not (live.has_unfinished_download or live.copy.request or live.copy.pending):
+            if is_obsolete and not (
+                is_kept or live.has_unfinished_download or live.copy.request or live.copy.pending
+            ):
                 async with copies.suspended(live):
                     await copies.forget(live)
             elif live.is_saved and live.copy.synced_as != copy.synced_as:

@@ -106,10 +106,10 @@ def files_among(entries: Mapping[str, Entry]) -> set[str]:
 def count_unreplaced(
     deleted: Collection[str], added: Collection[str], earlier: Manifest, later: Manifest
 ) -> int:
-    """Return how many of the `deleted` files none of the `added` files has replaced.
+    """Return how many of the `deleted` files the `added` files have not replaced.
 
-    A new file replaces one deleted file below the same directory, which is the innermost one that both versions have.
-    A rebuild with other file names, or the next checkpoint beside the last one, therefore deletes nothing.
+    Each file counts towards the innermost of its directories that both versions have. The deleted files of a directory
+    are replaced if it has at least half as many new ones, as after a rebuild or the next checkpoint.
     """
 
     @cache
@@ -118,6 +118,6 @@ def count_unreplaced(
             return directory
         return lasting_directory(parent_of(directory))
 
-    unreplaced = Counter(lasting_directory(parent_of(path)) for path in deleted)
-    unreplaced -= Counter(lasting_directory(parent_of(path)) for path in added)
-    return unreplaced.total()
+    losses = Counter(lasting_directory(parent_of(path)) for path in deleted)
+    gains = Counter(lasting_directory(parent_of(path)) for path in added)
+    return sum(count for directory, count in losses.items() if 2 * gains[directory] < count)

@@ -119,8 +119,8 @@ class ChangePublisher:
         live.local.note_left_out(changes.keys() - updates.keys(), time.monotonic())
         rescanned = live.local.forget_published(updates)
         # A directory that is gone keeps its row while there are rows below it. No change would remove the excluded ones.
-        if changes.keys() - updates.keys():
-            await self._copies.forget_excluded_deletions(live, folder)
+        if left_out := changes.keys() - updates.keys():
+            await self._copies.forget_excluded_deletions(live, folder, within=outermost_paths(left_out))
         await self._scanner.scan(live, rescanned)
 
     def _without_moves(self, copy: WorkingCopy, updates: RowChanges) -> RowChanges:

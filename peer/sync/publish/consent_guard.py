@@ -16,11 +16,12 @@ from peer.sync.change_log import log_paths, subject_of
 from peer.sync.planning.consent import missing_paths
 from peer.sync.planning.situation import Presence, Review, Situation
 from peer.sync.publish.hashing import Hashing
+from peer.sync.scan.earlier_changes import earlier_change
 from peer.sync.scan.scanner import Scanner
 from peer.sync.state import transitions
 from peer.sync.state.copies import WorkingCopies
 from peer.sync.state.live_copy import LiveCopy
-from peer.sync.state.local_state import Change, earlier_change
+from peer.sync.state.local_state import Change
 from peer.tracker.agent import TrackerAgent
 
 
@@ -52,9 +53,9 @@ class ConsentGuard:
             await self._hold_all(live, step.membership)
 
     async def review_deletions(self, live: LiveCopy, *, asks: bool) -> Collection[str]:
-        """Keep the deletions of a folder that has begun to publish from the group. Return the files that it will download.
+        """Keep the deletions of a folder that has begun to publish from the group, and return their paths.
 
-        With `asks`, the deletions become a question instead. No step may be running, except `Review`.
+        The files are downloaded again, or with `asks` become a question together with their directories. No step may be running, except `Review`.
         """
         if (changes := await self._all_changes(live)) is None:
             return ()
@@ -68,7 +69,7 @@ class ConsentGuard:
         await self._finish(live, "", held, restored)
         event = "downloading {} again, because they were deleted while the folder did not publish"
         await asyncio.to_thread(log_paths, subject_of(live.copy), event, restored)
-        return [path for path in restored if not removed[path].is_folder]
+        return held.keys() if asks else [path for path in missing if not removed[path].is_folder]
 
     async def _hold_all(self, live: LiveCopy, membership: str) -> None:
         if (changes := await self._all_changes(live)) is None:
@@ -76,7 +77,9 @@ class ConsentGuard:
         # A path that cannot be read now, such as an open database, may have changed too. A secret has its own question.
         issues = live.local.observation.issues
         unknown = {path: FOLDER_ROW for path, issue in issues.items() if issue.code != "secrets"}
-        held = {path: earlier_change(change) for path, change in (unknown | changes).items()}
+        held = await asyncio.to_thread(
+            lambda: {path: earlier_change(change) for path, change in (unknown | changes).items()}
+        )
         await self._finish(live, membership, held, ())
 
     async def _all_changes(self, live: LiveCopy) -> dict[str, Change] | None:

@@ -46,7 +46,8 @@ from peer.sync.private_paths import (
     is_shared,
     saved_scan_options,
 )
-from peer.sync.state.local_state import Change, Observation, earlier_change
+from peer.sync.scan.earlier_changes import find_earlier_changes
+from peer.sync.state.local_state import Change, Observation
 from peer.sync.state.metadata import is_disk_unavailable
 from trimaran.chunks import HASH_BYTES
 from trimaran.errors import TrimaranError
@@ -115,13 +116,13 @@ class Comparison:
             with Tree(copy.parent) as tree:
                 found.extras = dict.fromkeys(untracked(tree, Path(copy.path), rows, Selector(Selection())))
         if folder is not None and folder.publishes and copy.held:
-            self._separate_held(found)
+            self._separate_held(rows, found)
         return found
 
-    def _separate_held(self, found: Observation) -> None:
+    def _separate_held(self, rows: Mapping[str, Row], found: Observation) -> None:
         """List the held changes in `found.held`, and turn those that wait for an answer into issues."""
         copy = self.copy
-        for path in _earlier_changes(copy.held, found.changes):
+        for path in find_earlier_changes(copy.held, found.changes, rows):
             found.held[path] = found.changes.pop(path)
             found.issues[path] = EARLIER_CHANGE
         for path in found.changes.keys() & copy.held.keys():
@@ -347,40 +348,6 @@ def is_behind_link(copy: WorkingCopy, path: str) -> bool:
 
 def _is_folder(change: Change, row: Row | None) -> bool:
     return change is FOLDER_ROW or (change is None and row is not None and row.is_folder)
-
-
-def _earlier_changes(held: Mapping[str, HeldChange], changes: Mapping[str, Change]) -> list[str]:
-    """Return the changes that wait for consent.
-
-    A file stays held when it is renamed, as into a conflict copy. A held directory covers whatever is added to it.
-    """
-    waiting = {path: change for path, change in held.items() if change.is_earlier and not change.is_confirmed}
-    if not waiting:
-        return []
-    identities = {(change.inode, change.mtime_ns) for change in waiting.values()}
-    renamed = [
-        path
-        for path, change in changes.items()
-        if path not in waiting and isinstance(change, ScannedFile)
-        if (change.signature.inode, change.signature.mtime_ns) in identities
-    ]
-    written = {path for path, change in waiting.items() if change.kind != "deleted"}
-    written.update(changes.keys() & with_ancestors(renamed))
-    return [path for path in changes if path in waiting or covering_path(path, written)]
-
-
-def held_changes(copy: WorkingCopy, found: Observation) -> dict[str, HeldChange]:
-    """Return what a working copy still holds after a complete observation."""
-    held = {}
-    for path, change in copy.held.items():
-        # An earlier change at a path that cannot be read now must not be published once it can.
-        if path in found.held or (change.is_earlier and covering_path(path, found.issues)):
-            held[path] = change
-    for path, current in found.held.items():
-        is_confirmed = path in held and held[path].is_confirmed
-        if found.issues.get(path) is EARLIER_CHANGE and not is_confirmed:
-            held[path] = earlier_change(current)
-    return held
 
 
 def _is_same_change(held: HeldChange, change: Change) -> bool:

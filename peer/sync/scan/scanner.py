@@ -18,8 +18,8 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
-from peer.home.records import FolderConfig, WorkingCopy
-from peer.paths import covering_path, outermost_paths, parent_of
+from peer.home.records import FolderConfig, HeldChange, WorkingCopy
+from peer.paths import outermost_paths, parent_of
 from peer.settings import Timings
 from peer.sharing.offers import Offers
 from peer.storage.ignores import is_rule_file
@@ -30,9 +30,9 @@ from peer.storage.tree_walk import LOCKED
 from peer.storage.updates.inspection import unchanged_entries
 from peer.supervision.supervisor import Supervisor
 from peer.sync.change_log import log_unpublishable
-from peer.sync.planning.consent import EARLIER_CHANGE
 from peer.sync.planning.situation import Presence
-from peer.sync.scan.comparison import Comparison, files_as_recorded, held_changes
+from peer.sync.scan.comparison import Comparison, files_as_recorded
+from peer.sync.scan.earlier_changes import has_lost_file, next_held
 from peer.sync.state import transitions
 from peer.sync.state.copies import WorkingCopies
 from peer.sync.state.live_copy import LiveCopy
@@ -156,10 +156,8 @@ class Scanner:
                 if check_marker(self._store.index, live):
                     comparison.only = None
                 found = comparison.run()
-                if _has_lost_earlier_change(comparison, local.observation, found):
-                    comparison.only = (
-                        None  # The file may have moved to a path that no event has reported yet.
-                    )
+                if comparison.only is not None and has_lost_file(local.observation, found, comparison.only):
+                    comparison.only = None
                     found = comparison.run()
                 local.is_mount_point |= os.path.ismount(copy.path)
                 log_unpublishable(copy, found.issues, local.observation.issues)
@@ -181,13 +179,8 @@ class Scanner:
                 if found.presence is not Presence.AWAY and is_deleted != (copy.deleted_at is not None):
                     live.apply(transitions.note_deleted, time.time() if is_deleted else None)
                     await self._copies.save_if_possible(live)
+                await self._update_held(live, found)
                 self._record(live, found, started_at if comparison.only is None else None)
-                # After a restart, only the saved record could tell that a renamed file is held.
-                if any(
-                    change.is_earlier and change != copy.held.get(path)
-                    for path, change in live.copy.held.items()
-                ):
-                    await self._copies.save_if_possible(live)
             # This comes last, so that the status shows the changes even if the disk is full.
             if found.row_updates:
                 await finish_in_thread(_save_file_states, self._store.index, copy, found.row_updates)
@@ -203,6 +196,23 @@ class Scanner:
         # Files have changed, so the pieces that this peer can upload may have changed too.
         if found.row_updates:
             await self._offers.refresh(copy.group, copy.share_id)
+
+    async def _update_held(self, live: LiveCopy, found: Observation) -> None:
+        """Bring the held changes in line with a complete observation. The caller holds `live.lock`."""
+        held, folder = live.copy.held, live.synced_folder
+        if not held or folder is None or not folder.publishes or found.presence is not Presence.PRESENT:
+            return
+
+        def compare() -> dict[str, HeldChange]:
+            current = next_held(held, found, time.time())
+            return held if current == held else current
+
+        current = await asyncio.to_thread(compare)
+        # A command that has changed the held paths meanwhile starts another scan.
+        if current is not held and live.copy.held is held:
+            live.apply(transitions.keep_holding, current)
+            # After a restart, only the saved record could tell that a renamed file is held.
+            await self._copies.save_if_possible(live)
 
     async def _without_own_writes(self, live: LiveCopy, paths: Collection[str]) -> set[str]:
         """Return the paths that may differ from their rows, or from the previous scan.
@@ -271,8 +281,6 @@ class Scanner:
         if folder is not None and folder.publishes:
             settle_seconds = self._timings.settle_seconds
             local.record(found, now, settle_seconds, folder.busy_timeout_seconds)
-            if found.presence is Presence.PRESENT and live.copy.held:
-                live.apply(transitions.keep_holding, held_changes(live.copy, found))
             if local.disk.busy:
                 self.schedule(live, (), local.next_check_at(now, settle_seconds) - now)
             # Closing a file causes no event on Windows.
@@ -399,15 +407,6 @@ def _allows_partial_scan(live: LiveCopy, paths: Container[str]) -> bool:
     folder, is_present = live.synced_folder, live.local.disk.presence is Presence.PRESENT
     return (
         folder is not None and not folder.undoes_local_changes and is_present and live.copy.top not in paths
-    )
-
-
-def _has_lost_earlier_change(comparison: Comparison, before: Observation, found: Observation) -> bool:
-    """Whether a partial scan has missed a file that was waiting for consent."""
-    return comparison.only is not None and any(
-        before.issues.get(path) is EARLIER_CHANGE and covering_path(path, comparison.only)
-        for path, change in before.held.items()
-        if change is not None and found.held.get(path) is None
     )
 
 

@@ -396,13 +396,14 @@ class WorkingCopies:
         self._tasks.start(self._offers.refresh(copy.group, copy.share_id))
 
     async def forget_excluded_deletions(
-        self, live: LiveCopy, folder: FolderConfig, *, new_top: str = ""
+        self, live: LiveCopy, folder: FolderConfig, *, new_top: str = "", within: set[str] | None = None
     ) -> None:
         """Delete the rows of the missing paths that a folder's patterns leave out. Raises `OSError`.
 
         Call this before the patterns change, end, or apply to another name. Once such a path is selected again, its row
         would make it a local deletion. Without the row, it is downloaded again. `new_top` is
-        the name that the working copy is about to get, and may already have on disk.
+        the name that the working copy is about to get, and may already have on disk. `within` limits this to some
+        subtrees.
         """
         copy, index = live.copy, self._store.index
         if not live.is_saved or not folder.selection.has_patterns:
@@ -420,7 +421,9 @@ class WorkingCopies:
             live.replay_journal()
             deleted = [
                 path
-                for path, row in index.iter_rows(copy)
+                for path, row in (
+                    index.iter_rows(copy) if within is None else index.rows_around(copy, within).items()
+                )
                 if path != copy.top
                 and not selector.selects(path, is_folder=row.is_folder)
                 and is_missing(path, row)

@@ -14,7 +14,7 @@ from typing import TypeAlias, TypeVar
 from msgspec import Struct
 from msgspec.structs import replace
 
-from peer.home.records import HeldChange, PathIssue
+from peer.home.records import PathIssue
 from peer.paths import covering_path
 from peer.storage.ignores import is_rule_file
 from peer.storage.index import Row, RowChanges, Signature
@@ -26,15 +26,6 @@ T = TypeVar("T")
 # What is now at a changed path: a file or link, `FOLDER_ROW` for a directory, or None if it was deleted.
 # Modes that do not publish use None for every change.
 Change: TypeAlias = ScannedFile | Row | None
-
-
-def earlier_change(change: Change) -> HeldChange:
-    """Return the record that holds a change from a time when the folder could not publish."""
-    if isinstance(change, ScannedFile):
-        return HeldChange(
-            "reverted", change.signature.mtime_ns, is_earlier=True, inode=change.signature.inode
-        )
-    return HeldChange("deleted" if change is None else "reverted", is_earlier=True)
 
 
 class Observation(Struct):

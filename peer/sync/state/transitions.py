@@ -34,6 +34,7 @@ Three operations can be under way, and each has its own field:
 
 from __future__ import annotations
 
+import math
 from collections.abc import Container, Iterable, Mapping
 from typing import Final
 
@@ -67,8 +68,8 @@ DATABASE_COPIES_MAX: Final = 64
 
 def record_listing(copy: WorkingCopy, head: t.FileView, era: int) -> WorkingCopy:
     """Take over what can change without a new version: the name, the editors, the era and the version's number."""
-    if (copy.name, copy.era) != (head.name, era):
-        copy = replace(copy, large_deletions=())  # Their versions may have other numbers now, or may be lost.
+    if copy.era != era:
+        copy = replace(copy, large_deletions=())  # Their versions may be lost.
     copy = replace(copy, name=head.name, era=era, is_removed=False)
     if copy.base is None:
         return replace(copy, bound_to=head)
@@ -283,6 +284,12 @@ def release_accident(copy: WorkingCopy) -> WorkingCopy:
 def confirm_changes(copy: WorkingCopy, paths: Iterable[str]) -> WorkingCopy:
     confirmed = {path: replace(copy.held[path], is_confirmed=True) for path in paths if path in copy.held}
     return replace(copy, held=copy.held | confirmed)
+
+
+def set_changes_aside(copy: WorkingCopy, paths: Iterable[str]) -> WorkingCopy:
+    """Note that earlier changes are being excluded. They raise the question again whenever they are selected again."""
+    excluded = {path: replace(copy.held[path], absent_since=math.inf) for path in paths if path in copy.held}
+    return replace(copy, held=copy.held | excluded)
 
 
 def end_accident(copy: WorkingCopy) -> WorkingCopy:

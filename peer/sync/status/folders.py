@@ -22,7 +22,7 @@ from peer.paths import METADATA_FOLDER, base_name, conflict_original_path, is_ho
 from peer.storage.plan import Selector
 from peer.storage.threads import Author, FileThreads
 from peer.sync.exec_hooks.hooks import Hooks
-from peer.sync.large_deletions import current_deletions
+from peer.sync.large_deletions import current_deletions, version_numbers
 from peer.sync.planning.situation import Presence, Status
 from peer.sync.planning.statuses import FOLDER_PAUSED, STARTING, SYNCED_ELSEWHERE, SYNCING
 from peer.sync.planning.targets import why_mode_is_unsupported
@@ -291,13 +291,18 @@ class FolderReports:
 def _deletions(live: LiveCopy) -> Iterator[Deletion]:
     shared = f"{live.copy.group.name}/{live.name}"
     for noted in current_deletions(live.copy.large_deletions):
-        versions = "-".join(map(str, sorted({noted.first_version, noted.last_version})))
-        message = (
-            f"{' or '.join(map(format_user, noted.authors))} deleted {noted.count:,} files from {shared}"
-        )
+        if (numbers := version_numbers(noted, live.view.history(live.copy.share_id) or ())) is None:
+            continue
+        versions = "-".join(map(str, sorted(set(numbers))))
+        authors = [format_user(author) for author in noted.authors if author]
+        if "" in noted.authors:
+            authors.append("the author of a withdrawn version")
+        message = f"{' or '.join(authors)} deleted {noted.count:,} files from {shared}"
         if noted.directories:
             is_complete = sum(noted.directories.values()) == noted.count
-            message += f", in {', '.join(noted.directories)}{'' if is_complete else ' and elsewhere'}"
+            message += (
+                f", in {', '.join(map(repr, noted.directories))}{'' if is_complete else ' and elsewhere'}"
+            )
         yield Deletion(
             name=live.name,
             versions=versions,

@@ -60,7 +60,8 @@ def accepts(question: Question, held: HeldPaths, answer: Answer) -> bool:
     if question.kind in ACCIDENT_ANSWERS and answer in ACCIDENT_ANSWERS.values():
         codes = {question.kind, *(issue.code for issues in held.values() for issue in issues.values())}
         return answer in map(ACCIDENT_ANSWERS.get, codes)
-    return answer in question.answers
+    is_consent = (question.kind, answer) == (EARLIER_CHANGE.code, "share")
+    return answer in question.answers or is_consent
 
 
 def _questions(held: HeldPaths, folder: FolderConfig) -> Iterator[Question]:
@@ -93,9 +94,9 @@ def _earlier_changes_question(held: HeldPaths, paths: list[str], folder: FolderC
     counts = {"deleted": len(deleted), "added or changed": len(paths) - len(deleted)}
     actions = " and ".join(f"{verb} {format_count(count, 'item')}" for verb, count in counts.items() if count)
     if len(deleted) == len(paths):
-        answers = answers | {"share": "Delete for everyone", "restore": "Bring back"}
+        answers = {"delete": "Delete for everyone", "ignore": answers["ignore"], "restore": "Bring back"}
     if not folder.receives:
-        answers = {"share": answers["share"]}
+        answers = {answer: label for answer, label in answers.items() if answer in ("share", "delete")}
     # Only the first paths are shown, and one private file must not hide among the contents of a deleted directory.
     outermost = outermost_paths(set(paths))
     paths = sorted(paths, key=lambda path: (path not in outermost, path in deleted))

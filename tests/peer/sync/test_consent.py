@@ -13,8 +13,9 @@ import pytest
 
 from testkit.files import arrives, read, write
 from testkit.peers.devices import GROUP, Device, Devices, fails
+from testkit.trackers.in_memory import reachable, unreachable
 from testkit.waiting import eventually, until
-from trimaran.reports import Answer, SyncFolder, SyncState
+from trimaran.reports import Answer, SyncFolder, SyncMode, SyncState
 
 SHARE = "boats/work"
 KIND = "earlier-changes"
@@ -46,7 +47,7 @@ class Team:
         assert read(self.anas) == before | {"later": text.encode()}
 
     @asynccontextmanager
-    async def ben_is_out(self, how: Absence) -> AsyncIterator[None]:
+    async def ben_is_out(self, how: Absence, *, starts: bool = True) -> AsyncIterator[None]:
         if how == "missed the removal":
             await self.ben.stop()
         if how == "demoted":
@@ -65,7 +66,7 @@ class Team:
             call = self.ben.call if self.ben.is_running else self.ben.call_stopped
             await call(lambda client: client.groups.join(GROUP))
             await self.ana.call(lambda client: client.members.accept(GROUP, "ben"))
-        if how == "missed the removal":
+        if how == "missed the removal" and starts:
             await self.ben.start()
 
 
@@ -139,8 +140,9 @@ async def test_a_new_folder_can_ask_about_its_deletions(team: Team, answer: Answ
     for client in "abc":
         shutil.rmtree(team.bens / client)
     write(team.bens, {"d/0": None})
-    (asked,) = (await team.ben.sync.add(SHARE, team.bens, ask_about_deletions=True)).questions
-    assert (asked.kind, asked.count) == (KIND, 13)
+    report = await team.ben.sync.add(SHARE, team.bens, ask_about_deletions=True)
+    (asked,) = report.questions
+    assert (asked.kind, asked.count, asked.id) == (KIND, 13, report.new_question)
     await team.ben_publishes_only_later_work()
     await team.ben.sync.answer(SHARE, answer, question=asked.id)
     await team.agree_on({"later": "later"} | (FILES if answer == "restore" else {"d/1": "d 1", "d/2": "d 2"}))
@@ -223,6 +225,8 @@ async def test_the_changes_of_a_returning_member_are_one_question(
         await team.ben.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
         await team.ben_publishes_only_later_work("even later")
         assert read(team.bens).keys() == {*kept, *later}
+        await team.ben.sync.add(SHARE, reset=["all"])
+        await team.ben.until_asked(KIND, 3)
     else:
         await team.agree_on((kept if answer == "share" else FILES) | later)
     if answer == "restore":
@@ -257,11 +261,75 @@ async def test_a_missed_demotion_and_a_return_without_changes_ask_nothing(team: 
     await team.agree_on(without("a"))
 
 
-async def test_a_restarted_send_only_service_answers_no_question(team: Team) -> None:
-    await team.ben.sync.add(SHARE, mode="send-only")
-    async with team.ben_is_out("missed the removal"):
+@pytest.mark.parametrize("how", ["renamed and edited", "taken away for a while", "moved with its directory"])
+async def test_a_held_file_is_recognized_again(team: Team, how: str) -> None:
+    async with team.ben_is_out("removed"):
+        write(team.bens, {"a/notes": "private"})
+    await team.ben.until_asked(KIND, 1)
+    if how == "renamed and edited":
+        await team.ben.stop()
+        (team.bens / "a/notes").rename(team.bens / "renamed").write_text("private still")
+        await team.ben.start()
+    elif how == "taken away for a while":
+        write(team.bens, {"a/notes": None})
+        await team.ben.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
+        write(team.bens, {"a/notes": "private"})
+    else:
+        (team.bens / "a").rename(team.bens / "z")
+        await arrives(team.anas / "z/0", "a 0")
+    await team.ben_publishes_only_later_work()
+    await team.ben.until_asked(KIND, 1)
+
+
+async def test_a_move_into_a_held_directory_is_held_as_a_whole(team: Team) -> None:
+    async with team.ben_is_out("removed"):
+        write(team.bens, {"job/notes": "private"})
+    await team.ben.until_asked(KIND, 2)
+    (team.bens / "a").rename(team.bens / "job/a")
+    await team.ben_publishes_only_later_work()
+    await team.ben.until_asked(KIND, 10)
+    await team.ben.sync.answer(SHARE, "restore")
+    await team.agree_on(FILES | {"later": "later"})
+
+
+async def test_restore_removes_the_held_files_although_no_device_is_online(team: Team) -> None:
+    async with team.ben_is_out("removed"):
+        write(team.bens, {"a/0": "private edit"})
+    await team.ben.until_asked(KIND, 1)
+    await team.ana.stop()
+    await team.ben.sync.answer(SHARE, "restore")
+    assert b"private edit" not in read(team.bens).values()
+    await team.ana.start()
+    await team.agree_on(FILES)
+
+
+@pytest.mark.parametrize(("name", "mode"), [("work", "two-way"), ("renamed", "send-only")])
+async def test_sync_add_leaves_the_question_open_under_either_name(
+    team: Team, name: str, mode: SyncMode
+) -> None:
+    async with team.ben_is_out("removed"):
         write(team.bens, offer="private")
+    asked = await team.ben.until_asked(KIND, 1)
+    await team.ana.mv(SHARE, "renamed")
+    await team.ben.until_sync(lambda report: report.name == "renamed")
+    report = await team.ben.sync.add(f"boats/{name}", team.bens, mode=mode, ask_about_deletions=True)
+    assert not report.new_question and [question.id for question in report.questions] == [asked.id]
+    await team.ben_publishes_only_later_work()
+
+
+@pytest.mark.parametrize("is_offline", [False, True])
+async def test_a_restarted_send_only_service_answers_no_question(
+    team: Team, devices: Devices, is_offline: bool
+) -> None:
+    await team.ben.sync.add(SHARE, mode="send-only")
+    async with team.ben_is_out("missed the removal", starts=False):
+        write(team.bens, offer="private")
+    if is_offline:
+        await unreachable(devices.trackers)
+    await team.ben.start()
     await team.ben.sync.add(SHARE, team.bens, mode="send-only")
+    if is_offline:
+        await reachable(devices.trackers)
     reports: list[SyncFolder] = await eventually(team.ben.sync.list, lambda reports: reports[0].questions)
     assert list(reports[0].questions[0].answers) == ["share"]
     await team.ben.sync.add(SHARE, team.bens, mode="send-only")

@@ -34,8 +34,9 @@ def manifest(contents: dict[str, str]) -> Manifest:
         (files("old", 5, "overwritten"), 0),
         (files("next", 5), 0),
         (files("kept/new", 5), 5),
+        (files("unrelated", 2), 5),
     ],
-    ids=["deleted", "moved", "partly moved", "overwritten", "replaced", "added elsewhere"],
+    ids=["deleted", "moved", "partly moved", "overwritten", "replaced", "added elsewhere", "few added"],
 )
 def test_moves_and_replacements_do_not_count(later: dict[str, str], count: int) -> None:
     before, after = manifest(files("kept", 1) | files("old", 5)), manifest(files("kept", 1) | later)
@@ -66,10 +67,16 @@ async def test_the_status_names_a_large_deletion_until_its_files_are_restored(
 
     for device in (ana, ben, cy):
         (deletion,) = (await device.until_sync(lambda report: report.deletions)).deletions
-        assert deletion.message == "ben deleted 100 files from boats/work, in photos."
+        assert deletion.message == "ben deleted 100 files from boats/work, in 'photos'."
     assert deletion.restore_command == f"trimaran restore {SHARE} --deleted-in {deletion.versions}"
     await cy.restart()
     await cy.until_sync(lambda report: report.deletions == [deletion])
+    await ben.mv(SHARE, "hidden")
+    await ben.mv("boats/hidden", "work")
+    renumbered = await cy.until_sync(
+        lambda report: report.deletions not in ([], [deletion]) and report.name == "work"
+    )
+    (deletion,) = renumbered.deletions
     with monkeypatch.context() as a_day_later:
         a_day_later.setattr(large_deletions, "SHOWN_SECONDS", 0)
         assert (await cy.sync.list())[0].deletions == []
@@ -81,3 +88,21 @@ async def test_the_status_names_a_large_deletion_until_its_files_are_restored(
     await until(lambda: read(cys) == read(bens) == expected)
     for device in (ana, ben, cy):
         await device.until_sync(lambda report: not report.deletions)
+
+
+async def test_a_withdrawal_does_not_shift_the_blame(devices: Devices, tmp_path: Path) -> None:
+    ana, ben, cy = [await devices.add(user) for user in ("ana", "ben", "cy")]
+    anas = write(tmp_path / "anas", files("photos", 100) | files("notes", 102))
+    bens, cys = write(tmp_path / "bens"), write(tmp_path / "cys")
+    for device, path in ((ana, anas), (ben, bens), (cy, cys)):
+        await device.sync.add(SHARE, path)
+    await until(lambda: read(bens) == read(cys) == read(anas))
+    await cy.stop()
+    (bens / "photos").rename(tmp_path / "dragged")
+    await until(lambda: not (anas / "photos").exists())
+    write(anas, later="later")
+    await arrives(bens / "later", "later")
+    await ben.rm(f"{SHARE}@2")
+    await cy.start()
+    (deletion,) = (await cy.until_sync(lambda report: report.deletions)).deletions
+    assert deletion.message.startswith("ana or the author of a withdrawn version deleted 100 files")

@@ -158,7 +158,7 @@ async def test_a_large_deletion_is_shown_with_a_button_that_restores_it(
     await until(lambda: read(bens) == read(anas))
     (anas / "a").rename(home_folder / "dragged")
     page = await browser.open(await ben.ui())
-    notice = page.get_by_text("ana deleted 100 files from boats/Docs, in a.")
+    notice = page.get_by_text("ana deleted 100 files from boats/Docs, in 'a'.")
     await notice.wait_for()
     await click(page, "Restore these files")
     await until(lambda: read(anas).keys() == files.keys())

@@ -44,7 +44,7 @@ def test_sync_add_deletes_only_what_it_has_named(team: Team) -> None:
         wait_until(lambda: read(bens) == read(anas), HANG_SECONDS, "both folders agree")
         assert (anas / "a/0").exists() == (typed != "y\ny\n")
 
-    notice = "ben deleted 120 files from crew/work, in a, b."
+    notice = "ben deleted 120 files from crew/work, in 'a', 'b'."
     wait_until(lambda: notice in " ".join(ana.run("status").stdout.split()), HANG_SECONDS, "the notice")
     (deletion,) = ana.answer("sync", "list")[0]["deletions"]
     ana.answer(*deletion["restore_command"].split()[1:])
