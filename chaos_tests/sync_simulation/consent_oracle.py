@@ -38,7 +38,7 @@ class ConsentOracle:
         self._paths: defaultdict[int, set[str]] = defaultdict(set)  # Where the group has had each content.
         self._written: set[int] = set()  # The content that the user has saved in the gap.
         self._discarded: set[int] = set()  # The content that the user's edits have removed from the folder.
-        self._allows_writes = self._allows_deletions = False
+        self._allows_writes = self._allows_deletions = self._restores_files = False
         self._note_paths(self._before)
 
     # --- Actions of users, as `Users` reports them ---
@@ -67,6 +67,11 @@ class ConsentOracle:
         """Record that the user has agreed to publish the writes, and perhaps the deletions too."""
         self._allows_writes = True
         self._allows_deletions |= to_deletions
+
+    def add_again(self, *, allows_deletions: bool) -> None:
+        """Record a `sync add`. A file whose name a directory has taken then comes back, whatever the user answers."""
+        self.consent(to_deletions=allows_deletions)
+        self._restores_files = not allows_deletions
 
     def _part_of(self, tree: Tree) -> Tree:
         return {path: entry for path, entry in tree.items() if is_within(path, self._directory)}
@@ -97,7 +102,8 @@ class ConsentOracle:
         required = self._protected() | (self._written - self._discarded if self._allows_writes else set())
         if missing := required - edits_in(tree):
             self._fail("lost edit", f"#{min(missing)} after a gap")
-        if self._is_alone and self._allows_deletions and tree != self._after:
+        is_exact = self._allows_deletions and not (self._restores_files and self._has_replaced_file())
+        if self._is_alone and is_exact and tree != self._after:
             self._fail("undone change", f"the group has {describe(tree)} instead of {describe(self._after)}")
         if self._is_alone and self._allows_writes and not self._has_name_clash():
             files = {path: entry for path, entry in self._after.items() if entry != DIRECTORY}
@@ -125,6 +131,11 @@ class ConsentOracle:
             return self._in_group
         files = {path for path, entry in self._after.items() if entry != DIRECTORY}
         return self._in_group - {edit for edit in self._discarded if self._paths[edit] & files}
+
+    def _has_replaced_file(self) -> bool:
+        return any(
+            entry != DIRECTORY and self._after.get(path) == DIRECTORY for path, entry in self._before.items()
+        )
 
     def _has_name_clash(self) -> bool:
         """Whether a path that comes back may need a name that the user has given to an entry of the other kind."""

@@ -115,7 +115,8 @@ class Life:
     async def _add_again(self) -> None:
         device = self._device
         asks = self._random.random() < 0.5
-        self._oracle.consent(to_deletions=not device.has_guard)  # Such a folder has `allow_mass_deletion`.
+        # A folder without the guard has `allow_mass_deletion`.
+        self._oracle.add_again(allows_deletions=not device.has_guard)
         self._disturb(device)
         await self._run(
             "adds the folder again",

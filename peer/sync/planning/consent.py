@@ -5,7 +5,7 @@ user joined the group, or one of the two constants `NO_WRITE_ACCESS` and `NOT_PU
 differs from the user's present membership. A *review* brings it up to date:
 
     the record has        the user's membership is   the review
-    any value             NO_WRITE_ACCESS            only records that
+    any value             NO_WRITE_ACCESS            only records that, unless the user's return will show it
     "", which is unknown  any other                  only records that
     NOT_PUBLISHING        any other                  downloads the deleted files again, or asks about them
     any other value       any other                  holds all unpublished changes, as one question
@@ -37,8 +37,11 @@ def due_review(situation: Situation) -> Review | None:
     if folder is None or not folder.publishes or view.membership == situation.copy.membership:
         return None
     if view.lost_reason:
+        # A known membership stays, because the next one differs from it, and because the event about a removal can
+        # arrive after the user's return has been reviewed.
+        is_unknown = situation.copy.membership in ("", NOT_PUBLISHING)
         # A service replaces its revoked access key with another one, and has no user whom it could ask.
-        return None if is_key_user(situation.user) else Review(NO_WRITE_ACCESS)
+        return Review(NO_WRITE_ACCESS) if is_unknown and not is_key_user(situation.user) else None
     needs_files = view.membership not in (None, NO_WRITE_ACCESS)
     if not view.is_loaded or (needs_files and situation.disk.presence is not Presence.PRESENT):
         return None

@@ -69,8 +69,14 @@ def find_earlier_changes(
         ):
             found.add(path)
     # A new or deleted directory waits too if all changes in it do.
-    directories = changes.keys() & with_ancestors(found)
-    return found | directories.difference(with_ancestors(changes.keys() - found - directories))
+    directories = {
+        path for path in changes.keys() & with_ancestors(found) if not isinstance(changes[path], ScannedFile)
+    }
+    found |= directories.difference(with_ancestors(changes.keys() - found - directories))
+    # The record of a former name outlives the answer.
+    return found.difference(
+        path for path, change in held.items() if change.is_earlier and change.is_confirmed
+    )
 
 
 def next_held(held: Mapping[str, HeldChange], found: Observation, now: float) -> dict[str, HeldChange]:

@@ -247,6 +247,8 @@ async def test_a_held_file_stays_held_however_it_changes(team: Team) -> None:
     await team.ben_publishes_only_later_work("even later")
     assert not any(b"private" in content for content in read(team.anas).values())
     await team.ben.until_asked(KIND, 5)
+    await team.ben.sync.answer(SHARE, "share")
+    await until(lambda: read(team.anas) == read(team.bens))
 
 
 async def test_a_missed_demotion_and_a_return_without_changes_ask_nothing(team: Team) -> None:

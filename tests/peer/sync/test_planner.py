@@ -120,6 +120,7 @@ FACTS: dict[str, dict[str, Any]] = {
     "membership unknown": {"view.membership": None},
     "reader": {"view.membership": NO_WRITE_ACCESS},
     "gap recorded": {"copy.membership": NO_WRITE_ACCESS},
+    "from release 1.1": {"copy.membership": ""},
     "admitted again": {"view.membership": "friday"},
 }
 
@@ -181,7 +182,8 @@ paused, share                               | Share             | Share         
 starting, edit                              | starting          | starting          | starting          | starting
 no access, get                              | access-lost       | access-lost       | access-lost       | access-lost
 
-no access, reader                           | Review            | Review            | access-lost       | access-lost
+no access, reader                           | access-lost       | access-lost       | access-lost       | access-lost
+no access, reader, from release 1.1         | Review            | Review            | access-lost       | access-lost
 reader, paused                              | Review            | Review            | folder-paused     | folder-paused
 reader, gap recorded, edit                  | read-only         | read-only         | -                 | -
 reader, gap recorded, new head              | Update            | stale-copy        | -                 | -
