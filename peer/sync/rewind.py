@@ -27,6 +27,7 @@ from peer.storage.index import ContentScope, Row, RowChanges, TrashReason
 from peer.storage.plan import FOLDER_ROW, Selector, TargetEntry, target_entries
 from peer.storage.store import Store
 from peer.storage.tree_walk import ScannedFile, scan
+from peer.sync.planning.consent import EARLIER_CHANGE
 from peer.sync.planning.situation import Adopt, Rewind, Situation
 from peer.sync.private_paths import saved_scan_options
 from peer.sync.publish.hashing import Hashing
@@ -59,7 +60,10 @@ class Rewinder:
         await self._commit(live, live.local.observation.stale, transitions.recheck)
 
     async def undo_held_changes(self, live: LiveCopy, paths: Collection[str]) -> None:
-        """Rewind those of the paths that are still held. An edit ends the hold of a loss, but not of an earlier change."""
+        """Rewind those of the paths that are still held. An edit ends the hold of a loss, but not of an earlier change.
+
+        A file that is an earlier change stays held, because a program may go on writing to it.
+        """
         await live.in_thread(live.replay_journal)  # This is no step, so the reconciler has not done that.
         await self._scanner.scan(live)
         held = {
@@ -70,7 +74,10 @@ class Rewinder:
         files = {path: change for path, change in held.items() if isinstance(change, ScannedFile)}
         for path, row in (await self._hashing.hash_files(live, files)).items():
             rows[path] = replace(row, scope=ContentScope.LOCAL, is_published=False)
-        await self._commit(live, rows, partial(transitions.undo_changes, paths=held))
+        undone = held.keys() - {
+            path for path in files if live.local.observation.issues.get(path) is EARLIER_CHANGE
+        }
+        await self._commit(live, rows, partial(transitions.undo_changes, paths=undone))
 
     async def adopt(self, live: LiveCopy, situation: Situation, step: Adopt) -> None:
         """Rewind the files of a new or restored folder that equal one of their own listed states."""

@@ -74,13 +74,16 @@ class Answers:
         return settings
 
     async def _trash_written_files(self, live: LiveCopy, folder: FolderConfig, paths: list[str]) -> None:
-        """Remove rewound files at once. The update may have to wait for a device, and a save would publish them."""
+        """Remove rewound files at once, because the update may have to wait for a device, and stop holding them."""
         patterns = tuple(
             exact_pattern(path_in_share(path)) for path in outermost_paths(set(paths)) if "/" in path
         )
         if patterns:
             selector = Selector(Selection(patterns))
             await self._deselection.trash_unchanged(live, folder, selector, "has undone their changes")
+        async with live.lock:
+            live.apply(transitions.undo_changes, set(paths).difference(live.local.observation.held))
+        await self._copies.save(live)
 
 
 def _with_paths(settings: FolderConfig, option: str, paths: list[str]) -> FolderConfig:

@@ -33,8 +33,14 @@ def earlier_change(change: Change) -> HeldChange:
 def find_earlier_changes(
     held: Mapping[str, HeldChange], changes: Mapping[str, Change], rows: Mapping[str, Row]
 ) -> set[str]:
-    """Return the paths of those `changes` that wait for consent. `rows` has those of the deleted paths."""
-    waiting = {path: change for path, change in held.items() if change.is_earlier and not change.is_confirmed}
+    """Return the paths of those `changes` that wait for consent. `rows` has those at and above the changes."""
+    waiting = {
+        path: change
+        for path, change in held.items()
+        if change.is_earlier and not change.is_confirmed
+        # The group has created a directory of this name since. The files in it have their own records.
+        if not (change.absent_since and path in rows and rows[path].is_folder)
+    }
     if not waiting:
         return set()
     written = {path for path, change in waiting.items() if change.kind != "deleted"}

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 import shutil
+import threading
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
@@ -292,6 +294,41 @@ async def test_a_move_into_a_held_directory_is_held_as_a_whole(team: Team) -> No
     await team.ben.until_asked(KIND, 10)
     await team.ben.sync.answer(SHARE, "restore")
     await team.agree_on(FILES | {"later": "later"})
+
+
+async def test_restore_does_not_release_a_file_that_is_being_written(team: Team) -> None:
+    async with team.ben_is_out("removed"):
+        write(team.bens, log="private")
+    await team.ben.until_asked(KIND, 1)
+    is_answered = threading.Event()
+
+    def append() -> None:
+        with (team.bens / "log").open("ab", buffering=0) as log:
+            while not is_answered.wait(0.001):
+                log.write(b".")
+
+    writer = asyncio.create_task(asyncio.to_thread(append))
+    try:
+        await until(lambda: b"." in (team.bens / "log").read_bytes())
+        await team.ben.sync.answer(SHARE, "restore")
+    finally:
+        is_answered.set()
+        await writer
+    await team.ben_publishes_only_later_work()
+    await team.ben_publishes_only_later_work("even later")
+    assert "log" not in read(team.anas)
+
+
+async def test_a_held_directory_does_not_cover_the_groups_directory_of_that_name(team: Team) -> None:
+    async with team.ben_is_out("removed"):
+        write(team.bens, {"job/notes": "private"})
+    await team.ben.until_asked(KIND, 2)
+    write(team.anas, {"job/plan": "plan"})
+    await arrives(team.bens / "job/plan", "plan")
+    await team.ben.until_asked(KIND, 1)
+    write(team.bens, {"job/plan": "Ben's plan"})
+    await arrives(team.anas / "job/plan", "Ben's plan")
+    assert "job/notes" not in read(team.anas)
 
 
 async def test_restore_removes_the_held_files_although_no_device_is_online(team: Team) -> None:
