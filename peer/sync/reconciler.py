@@ -380,6 +380,9 @@ class Reconciler:
             with self._tasks.watchdog.watching(f"the sync of {copy.path}", scope=copy.path):
                 if live.is_saved and not isinstance(step, _STEPS_BEFORE_REPLAY):
                     await live.in_thread(live.replay_journal)
+                    # The view has gone on meanwhile, and may no longer have the versions that the step names.
+                    if next_step(situation) != step:
+                        return
                 await self._steps[type(step)](live, situation, step)
         except (TrimaranError, OSError) as error:
             self._step_failed(live, step, as_trimaran_error(error))
