@@ -191,7 +191,7 @@ def stale_copy(copy: WorkingCopy, head: t.FileView, *, is_own_work: bool) -> Tri
 
 
 def withdrawn_before_restore(copy: WorkingCopy) -> TrimaranError:
-    message = "the trackers have lost this version, and it has withdrawn files"
+    message = "the trackers have lost this version, and it may have withdrawn files"
     return ConflictError(f"{message}; to publish it anyway: {_forced_share(copy)}", code="ahead")
 
 
