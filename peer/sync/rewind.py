@@ -60,10 +60,7 @@ class Rewinder:
         await self._commit(live, live.local.observation.stale, transitions.recheck)
 
     async def undo_held_changes(self, live: LiveCopy, paths: Collection[str]) -> None:
-        """Rewind those of the paths that are still held. An edit ends the hold of a loss, but not of an earlier change.
-
-        A file that is an earlier change stays held, because a program may go on writing to it.
-        """
+        """Rewind those of the paths that are still held. An edit ends the hold of a loss, but not of an earlier change."""
         await live.in_thread(live.replay_journal)  # This is no step, so the reconciler has not done that.
         await self._scanner.scan(live)
         held = {
@@ -74,10 +71,13 @@ class Rewinder:
         files = {path: change for path, change in held.items() if isinstance(change, ScannedFile)}
         for path, row in (await self._hashing.hash_files(live, files)).items():
             rows[path] = replace(row, scope=ContentScope.LOCAL, is_published=False)
-        undone = held.keys() - {
-            path for path in files if live.local.observation.issues.get(path) is EARLIER_CHANGE
+        # An earlier change that is being written, and could not be hashed, stays in the question.
+        busy = {
+            path
+            for path in files.keys() - rows.keys()
+            if live.local.observation.issues.get(path) is EARLIER_CHANGE
         }
-        await self._commit(live, rows, partial(transitions.undo_changes, paths=undone))
+        await self._commit(live, rows, partial(transitions.undo_changes, paths=held.keys() - busy))
 
     async def adopt(self, live: LiveCopy, situation: Situation, step: Adopt) -> None:
         """Rewind the files of a new or restored folder that equal one of their own listed states."""

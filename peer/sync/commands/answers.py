@@ -45,6 +45,8 @@ class Answers:
             await asyncio.to_thread(log_paths, subject_of(copy), event, paths)
             if kind in ACCIDENT_ANSWERS:
                 live.apply(transitions.end_accident)
+            elif kind == EARLIER_CHANGE.code:
+                live.apply(transitions.forget_absent_changes)
             if answer == "restore":
                 async with self._copies.suspended(live):
                     await self._rewinder.undo_held_changes(live, paths)
@@ -74,16 +76,13 @@ class Answers:
         return settings
 
     async def _trash_written_files(self, live: LiveCopy, folder: FolderConfig, paths: list[str]) -> None:
-        """Remove rewound files at once, because the update may have to wait for a device, and stop holding them."""
+        """Remove rewound files at once, because the update may have to wait for a device."""
         patterns = tuple(
             exact_pattern(path_in_share(path)) for path in outermost_paths(set(paths)) if "/" in path
         )
         if patterns:
             selector = Selector(Selection(patterns))
             await self._deselection.trash_unchanged(live, folder, selector, "has undone their changes")
-        async with live.lock:
-            live.apply(transitions.undo_changes, set(paths).difference(live.local.observation.held))
-        await self._copies.save(live)
 
 
 def _with_paths(settings: FolderConfig, option: str, paths: list[str]) -> FolderConfig:

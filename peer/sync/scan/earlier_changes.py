@@ -1,7 +1,8 @@
 """Follows the *earlier changes*, which wait for the user's consent, from one scan to the next.
 
-A path stays held however it changes, and for a day after its change has disappeared. A file stays held when it is
-renamed, and a new directory covers whatever is added to it. A mistake in the other direction only causes a question.
+A path stays held however it changes. If its change disappears, it stays held for a day or until the user answers. A
+file stays held when it is renamed, and a new directory covers whatever is added to it. Holding too much only causes a
+question.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from msgspec.structs import replace
 
 from peer.home.records import HeldChange
 from peer.paths import conflict_original_path, covering_path, with_ancestors
-from peer.storage.index import Row
+from peer.storage.index import ContentScope, Row
 from peer.storage.tree_walk import ScannedFile
 from peer.sync.planning.consent import EARLIER_CHANGE
 from peer.sync.state.local_state import Change, Observation
@@ -34,13 +35,7 @@ def find_earlier_changes(
     held: Mapping[str, HeldChange], changes: Mapping[str, Change], rows: Mapping[str, Row]
 ) -> set[str]:
     """Return the paths of those `changes` that wait for consent. `rows` has those at and above the changes."""
-    waiting = {
-        path: change
-        for path, change in held.items()
-        if change.is_earlier and not change.is_confirmed
-        # The group has created a directory of this name since. The files in it have their own records.
-        if not (change.absent_since and path in rows and rows[path].is_folder)
-    }
+    waiting = {path: change for path, change in held.items() if _applies(change, rows.get(path))}
     if not waiting:
         return set()
     written = {path for path, change in waiting.items() if change.kind != "deleted"}
@@ -79,10 +74,20 @@ def find_earlier_changes(
         path for path in changes.keys() & with_ancestors(found) if not isinstance(changes[path], ScannedFile)
     }
     found |= directories.difference(with_ancestors(changes.keys() - found - directories))
-    # The record of a former name outlives the answer.
+    # The record of an excluded former name outlives the answer.
     return found.difference(
         path for path, change in held.items() if change.is_earlier and change.is_confirmed
     )
+
+
+def _applies(change: HeldChange, row: Row | None) -> bool:
+    """Whether a record still holds its path, which has this row."""
+    if not change.is_earlier or change.is_confirmed:
+        return False
+    if change.is_undone:
+        return row is not None and row.scope is ContentScope.LOCAL
+    # If the group has created a directory of this name since, the held files in it have their own records.
+    return not (change.absent_since and row is not None and row.is_folder)
 
 
 def next_held(held: Mapping[str, HeldChange], found: Observation, now: float) -> dict[str, HeldChange]:

@@ -286,6 +286,12 @@ def confirm_changes(copy: WorkingCopy, paths: Iterable[str]) -> WorkingCopy:
     return replace(copy, held=copy.held | confirmed)
 
 
+def forget_absent_changes(copy: WorkingCopy) -> WorkingCopy:
+    """Stop waiting for the earlier changes that have disappeared, except the excluded ones."""
+    held = {path: change for path, change in copy.held.items() if change.absent_since in (0, math.inf)}
+    return replace(copy, held=held)
+
+
 def set_changes_aside(copy: WorkingCopy, paths: Iterable[str]) -> WorkingCopy:
     """Note that earlier changes are being excluded. They raise the question again whenever they are selected again."""
     excluded = {path: replace(copy.held[path], absent_since=math.inf) for path in paths if path in copy.held}
@@ -303,7 +309,11 @@ def accept_published_losses(copy: WorkingCopy) -> WorkingCopy:
 
 def undo_changes(copy: WorkingCopy, paths: Container[str]) -> WorkingCopy:
     """Have the next update undo held changes. Their rows must be rewound with this transition."""
-    held = {path: change for path, change in copy.held.items() if path not in paths}
+    held = {
+        path: replace(change, is_undone=True) if path in paths else change
+        for path, change in copy.held.items()
+        if path not in paths or change.inode
+    }
     return replace(recheck(copy), held=held)
 
 
