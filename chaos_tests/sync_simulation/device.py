@@ -225,5 +225,11 @@ class Device:
             return False
         return engine.store.index.statuses(view.key, {file_hash}).get(file_hash) == FileStatus.UNCHANGED
 
+    def offers(self, version: t.FileView) -> bool:
+        """Whether the daemon is in the swarm of a version."""
+        engine = self._daemon.running_engine
+        view = engine.agent.views.by_name(GROUP) if engine else None
+        return bool(engine and view and engine.offers.is_offered((view.key, version.manifest_id)))
+
     def has_manifest(self, version: t.FileView) -> bool:
         return self._daemon.home.manifest_file(version.manifest_id).exists()

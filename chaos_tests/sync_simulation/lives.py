@@ -76,7 +76,8 @@ class Life:
 
     async def _download(self) -> None:
         device = self._device
-        if self._has_private_files():
+        # After a withdrawal, this may be the only device that serves a file.
+        if self._has_private_files() or self._owner.unserved_paths():
             await self._stop()
             return
         await self._run("forgets the share", "client.unshare", shared=SHARE, force=True)

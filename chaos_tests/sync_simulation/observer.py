@@ -140,7 +140,16 @@ class Observer:
         )
         if earlier is None or earlier == DIRECTORY:
             return True
-        return any(device.has_content(self._contents.hash_of(earlier)) for device in self._devices)
+        # A device serves content only in the swarms of the listed versions that it has received.
+        versions = [
+            version
+            for version, tree in zip(reversed(self._tracker.history), trees, strict=True)
+            if earlier.edit in edits_in(tree)
+        ]
+        return any(
+            device.has_content(self._contents.hash_of(earlier)) and any(map(device.offers, versions))
+            for device in self._devices
+        )
 
     def _newest_tree(self, devices: list[Device]) -> Tree:
         """Return the tree of the newest listed version whose manifest one of these devices has."""
@@ -259,10 +268,13 @@ class Observer:
         else:
             self._trace.fail("no liveness", problem)
 
+    def _withdrawn_edits(self) -> set[int]:
+        withdrawn = [self._contents.in_version(self._versions[version_id]) for version_id in self._withdrawn]
+        return set().union(*map(edits_in, withdrawn))
+
     def _served_edits(self, device: Device, disk: Tree) -> set[int]:
         """Return the edits on a device, except those that it no longer serves because of a withdrawal."""
-        withdrawn = [self._contents.in_version(self._versions[version_id]) for version_id in self._withdrawn]
-        doubtful = set().union(*map(edits_in, withdrawn))
+        doubtful = self._withdrawn_edits()
         unserved = device.unserved_paths() if doubtful else []
         return edits_in(
             {
@@ -282,6 +294,10 @@ class Observer:
             base.era < self._era_of_last_withdrawal and version.includes(base)
             for version in self._tracker.history
         )
+        # If a lost base has content of a withdrawn version, only the head shows whether that may be published again.
+        if base.version_id in self._lost:
+            content = edits_in(self._contents.in_version(base))
+            is_lost_and_doubtful |= not self._withdrawn_edits().isdisjoint(content)
         if base.version_id > max(self._withdrawn, default=0) and not is_lost_and_doubtful:
             return False
         later = [version for version in self._tracker.history if version.version_id >= base.version_id]
