@@ -46,7 +46,8 @@ class Answers:
             if kind in ACCIDENT_ANSWERS:
                 live.apply(transitions.end_accident)
             elif kind == EARLIER_CHANGE.code:
-                live.apply(transitions.forget_absent_changes)
+                selector = Selector(folder.selection)
+                live.apply(transitions.forget_absent_changes, selector.selects)
             if answer == "restore":
                 async with self._copies.suspended(live):
                     await self._rewinder.undo_held_changes(live, paths)

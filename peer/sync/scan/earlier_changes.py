@@ -35,7 +35,9 @@ def find_earlier_changes(
     held: Mapping[str, HeldChange], changes: Mapping[str, Change], rows: Mapping[str, Row]
 ) -> set[str]:
     """Return the paths of those `changes` that wait for consent. `rows` has those at and above the changes."""
-    waiting = {path: change for path, change in held.items() if _applies(change, rows.get(path))}
+    waiting = {
+        path: change for path, change in held.items() if _applies(change, rows.get(path), changes.get(path))
+    }
     if not waiting:
         return set()
     written = {path for path, change in waiting.items() if change.kind != "deleted"}
@@ -80,14 +82,15 @@ def find_earlier_changes(
     )
 
 
-def _applies(change: HeldChange, row: Row | None) -> bool:
-    """Whether a record still holds its path, which has this row."""
+def _applies(change: HeldChange, row: Row | None, current: Change) -> bool:
+    """Whether a record still holds its path, which has this row and the `current` change."""
     if not change.is_earlier or change.is_confirmed:
         return False
     if change.is_undone:
         return row is not None and row.scope is ContentScope.LOCAL
     # If the group has created a directory of this name since, the held files in it have their own records.
-    return not (change.absent_since and row is not None and row.is_folder)
+    is_directory = row is not None and row.is_folder and not isinstance(current, ScannedFile)
+    return not (change.absent_since and is_directory)
 
 
 def next_held(held: Mapping[str, HeldChange], found: Observation, now: float) -> dict[str, HeldChange]:

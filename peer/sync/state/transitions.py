@@ -35,7 +35,7 @@ Three operations can be under way, and each has its own field:
 from __future__ import annotations
 
 import math
-from collections.abc import Container, Iterable, Mapping
+from collections.abc import Callable, Container, Iterable, Mapping
 from typing import Final
 
 from msgspec.structs import replace
@@ -286,9 +286,11 @@ def confirm_changes(copy: WorkingCopy, paths: Iterable[str]) -> WorkingCopy:
     return replace(copy, held=copy.held | confirmed)
 
 
-def forget_absent_changes(copy: WorkingCopy) -> WorkingCopy:
+def forget_absent_changes(copy: WorkingCopy, is_selected: Callable[[str], bool]) -> WorkingCopy:
     """Stop waiting for the earlier changes that have disappeared, except the excluded ones."""
-    held = {path: change for path, change in copy.held.items() if change.absent_since in (0, math.inf)}
+    held = {
+        path: change for path, change in copy.held.items() if not (change.absent_since and is_selected(path))
+    }
     return replace(copy, held=held)
 
 
