@@ -8,13 +8,14 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from cluster.api import types as t
-from peer.home.records import PublishedLoss
-from peer.manifest import Entry, FolderEntry, Manifest
+from peer.home.records import GroupKey, PublishedLoss
+from peer.manifest import Entry, FileEntry, FolderEntry, Manifest
 from peer.paths import parent_of, path_in_share, with_ancestors
 from peer.rpc.host import Host
 from peer.rpc.shares.files import announce_all_versions
 from peer.rpc.shares.restore import collect_entries, publish_restore, with_entries
 from peer.rpc.shares.versions import read_history
+from peer.storage.index import FileStatus
 from peer.storage.store import Store
 from peer.sync.planning.published_losses import state_of, unchanged_in
 from peer.sync.state import transitions
@@ -63,10 +64,12 @@ async def _restore(host: Host, live: LiveCopy) -> None:
     for index, wanted in sources.items():
         try:
             await collect_entries(engine, history, history[index], "", wanted)
-            entries += wanted
-        except UnfinishedError as error:  # The files of the other versions can still be restored.
+        except UnfinishedError as error:  # The other files can still be restored.
             failure = error
-            unavailable.update(entry.path for entry in wanted)
+            unavailable |= await asyncio.to_thread(
+                _paths_without_content, engine.store, live.copy.group, wanted
+            )
+        entries += (entry for entry in wanted if entry.path not in unavailable)
     if entries:
         manifest = await asyncio.to_thread(with_entries, head, entries, "A file", history[-1])
         await publish_restore(host, history, manifest, entries, "Undo an accident")
@@ -74,6 +77,13 @@ async def _restore(host: Host, live: LiveCopy) -> None:
     await engine.sync.copies.save(live)
     if failure is not None:
         raise failure
+
+
+def _paths_without_content(store: Store, group: GroupKey, entries: Sequence[Entry]) -> set[str]:
+    """Return the paths of the files whose content this device cannot serve. Blocks."""
+    files = [entry for entry in entries if isinstance(entry, FileEntry) and entry.size_bytes]
+    statuses = store.index.statuses(group, {file.file_hash for file in files})
+    return {file.path for file in files if statuses.get(file.file_hash) != FileStatus.UNCHANGED}
 
 
 def _find_sources(
