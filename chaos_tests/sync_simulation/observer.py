@@ -17,7 +17,7 @@ from peer.sync.publish.sender import VersionSender
 from trimaran.reports import SyncFolder, SyncState
 
 from .device import TIMINGS, Device
-from .files import DIRECTORY, Contents, Tree, describe, differing_paths, edits_in, is_within, overlap
+from .files import DIRECTORY, Contents, Entry, Tree, describe, differing_paths, edits_in, is_within, overlap
 from .loop import LOOP, patch
 from .oracle import Oracle, is_name_clash
 from .trace import Trace
@@ -134,22 +134,22 @@ class Observer:
 
     def can_restore(self, path: str) -> bool:
         """Whether nothing stands in the way of ending a question about a path, such as content that no device has."""
-        trees = [self._contents.in_version(version) for version in reversed(self._tracker.history)]
-        earlier = next(
-            (tree[path] for tree in trees if tree.get(path) not in (None, trees[0].get(path))), None
-        )
-        if earlier is None or earlier == DIRECTORY:
-            return True
-        # A device serves content only in the swarms of the listed versions that it has received.
-        versions = [
-            version
-            for version, tree in zip(reversed(self._tracker.history), trees, strict=True)
-            if earlier.edit in edits_in(tree)
-        ]
-        return any(
-            device.has_content(self._contents.hash_of(earlier)) and any(map(device.offers, versions))
-            for device in self._devices
-        )
+        history = self._tracker.history
+        trees = [self._contents.in_version(version) for version in history]
+
+        def is_served(entry: Entry) -> bool:
+            # A device serves content only in the swarms of the listed versions that it has received.
+            versions = [
+                version for version, tree in zip(history, trees, strict=True) if entry.edit in edits_in(tree)
+            ]
+            return any(
+                device.has_content(self._contents.hash_of(entry)) and any(map(device.offers, versions))
+                for device in self._devices
+            )
+
+        # If several devices have changed the path, the question may be about any of its earlier states.
+        earlier = {tree[path] for tree in trees if path in tree} - {DIRECTORY, trees[-1].get(path)}
+        return all(map(is_served, earlier))
 
     def _newest_tree(self, devices: list[Device]) -> Tree:
         """Return the tree of the newest listed version whose manifest one of these devices has."""
