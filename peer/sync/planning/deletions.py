@@ -113,11 +113,11 @@ def count_unreplaced(
     """
 
     @cache
-    def lasting_directory(directory: str) -> str:
+    def common_directory(directory: str) -> str:
         if not directory or (earlier.has_path(directory) and later.has_path(directory)):
             return directory
-        return lasting_directory(parent_of(directory))
+        return common_directory(parent_of(directory))
 
-    losses = Counter(lasting_directory(parent_of(path)) for path in deleted)
-    gains = Counter(lasting_directory(parent_of(path)) for path in added)
+    losses = Counter(common_directory(parent_of(path)) for path in deleted)
+    gains = Counter(common_directory(parent_of(path)) for path in added)
     return sum(count for directory, count in losses.items() if 2 * gains[directory] < count)

@@ -187,6 +187,21 @@ async def test_the_published_part_of_an_accident_waits_for_a_device_that_has_the
     await team.agree_on(newer | {"other/0": FILES["other/0"]})
 
 
+async def test_a_file_that_no_device_has_does_not_keep_the_others_from_being_restored(
+    team: Team, tmp_path: Path
+) -> None:
+    newer = await copy_backup_slowly(team)
+    gone = "clients/a/0"
+    for path in [path for path in tmp_path.rglob("*") if path.is_file()]:
+        if path.stat().st_size == len(newer[gone]) and path.read_bytes() == newer[gone].encode():
+            path.unlink()
+    await team.ben.restart(timings=fast(give_up_seconds=3, restore_wait_seconds=3))
+    with pytest.raises(UnfinishedError):
+        await team.ben.sync.answer(SHARE, "restore")
+    await arrives(team.anas / "clients/a/1", newer["clients/a/1"])
+    assert (await team.ben.until_asked("mass-deletion", 0)).published_count == 1
+
+
 async def test_restore_brings_back_no_withdrawn_file_and_undoes_no_move(team: Team) -> None:
     write(team.bens, secret="published by mistake")
     await arrives(team.anas / "secret", "published by mistake")

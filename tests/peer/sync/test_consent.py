@@ -214,14 +214,14 @@ async def test_the_changes_of_a_returning_member_are_one_question(
     assert asked.paths[:3] == [str(team.bens / path) for path in ("d/1", "job", "a")]
     assert asked.deleted_paths[0] == str(team.bens / "a")
     await team.ben_publishes_only_later_work()
-    write(team.anas, news="news")
-    await arrives(team.bens / "news", "news")
+    write(team.anas, reply="reply")
+    await arrives(team.bens / "reply", "reply")
     await team.ben.restart()
     await team.ben.sync.add(SHARE, team.bens, allow_mass_deletion=answer == "restore")
     assert await team.ben.until_asked(KIND, 16) == asked
 
     await team.ben.sync.answer(SHARE, answer)
-    later = {"later": "later", "news": "news"}
+    later = {"later": "later", "reply": "reply"}
     kept = {"d/1": "edited", "d/2": "d 2", "job/offer": "private"}
     if answer == "ignore":
         await team.ben.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
