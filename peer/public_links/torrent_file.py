@@ -17,12 +17,12 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from peer.bencoding import bencode
 from peer.home.records import GroupKey
 from peer.manifest import Manifest
 from peer.public_links.links import PROGRESS_SECONDS, PublicLinks
 from peer.public_links.records import PublicLink, link_path, progress_of
 from peer.storage.threads import FileThreads, OnRead
+from trimaran.bencoding import bencode
 from trimaran.errors import ConflictError, IntegrityError, TrimaranError, UsageError
 from trimaran.hints import command_line
 from trimaran.reports import OnProgress

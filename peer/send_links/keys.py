@@ -11,7 +11,7 @@ The salt, the labels and the CA's name are part of the protocol: changing one br
 
 from __future__ import annotations
 
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime
 from typing import Final
 
 from cryptography.hazmat.primitives import hashes
@@ -20,6 +20,7 @@ from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 from cluster.api.certificate_authority import PeerAuthority, root_certificate
 from cluster.api.certificates import derive_key
+from trimaran.network.dht import rendezvous_days
 
 _SALT: Final = b"trimaran file link 1"
 # Each peer creates the CA certificate itself, so it must be valid by any clock.
@@ -37,14 +38,12 @@ class SendLinkKeys:
         self.token_key = Ed25519PrivateKey.from_private_bytes(self._derive("tokens", 32))
 
     def rendezvous_keys(self, now: datetime | None = None) -> list[bytes]:
-        """Return today's 20-byte key. Within an hour of midnight UTC, return both days' keys, as clocks differ.
+        """Return the 20-byte key of each of the `rendezvous_days`.
 
         Without the secret, the keys of different days cannot be linked.
         """
-        now = now or datetime.now(UTC)
-        days = sorted({(now + timedelta(hours=hours)).date() for hours in (-1, 1)})
         # The label is part of the protocol: peers with different labels would not find each other.
-        return [self._derive(f"meeting place {day}", 20) for day in days]
+        return [self._derive(f"meeting place {day}", 20) for day in rendezvous_days(now)]
 
     def _derive(self, purpose: str, length: int) -> bytes:
         return HKDF(hashes.SHA256(), length, _SALT, purpose.encode()).derive(self._secret)

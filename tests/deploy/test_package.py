@@ -81,7 +81,7 @@ def test_bencoding_does_not_warn_without_its_compiled_extension() -> None:
     program = """
 import sys
 sys.modules["fastbencode._bencode_rs"] = None  # This makes its import fail.
-from peer.bencoding import bdecode, bencode
+from trimaran.bencoding import bdecode, bencode
 assert bdecode.__module__ == "fastbencode._bencode_py"
 assert bdecode(bencode({b"a": [1]})) == {b"a": [1]}
 """

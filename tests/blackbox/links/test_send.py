@@ -11,12 +11,12 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from peer.bencoding import bdecode
 from peer.send_links.link import parse_send_link
 from testkit.cli_users import Person, first_json_output
 from testkit.network_namespaces import LOOPBACK, hosts_or_loopback
 from testkit.processes import Process, wait_until
 from testkit.torrents import private_dht
+from trimaran.bencoding import bdecode
 
 
 @pytest.mark.parametrize("way", ["address", "lan", "dht"])

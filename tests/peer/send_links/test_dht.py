@@ -10,12 +10,12 @@ from typing import Any
 
 import pytest
 
-from peer.bencoding import bdecode, bencode
 from peer.send_links.dht import REACHABLE, UNREACHABLE, search_dht
 from peer.send_links.keys import SendLinkKeys
 from testkit.network_namespaces import Host
 from testkit.torrents import private_dht
 from testkit.waiting import until
+from trimaran.bencoding import bdecode, bencode
 
 KEYS = SendLinkKeys(bytes(16))
 
@@ -71,7 +71,7 @@ async def test_one_peer_finds_the_port_that_another_announced(
 
 
 async def test_an_unreachable_dht_is_reported_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("peer.send_links.dht.ANSWER_SECONDS", 0.01)
+    monkeypatch.setattr("trimaran.network.dht.ANSWER_SECONDS", 0.01)
     monkeypatch.setattr("peer.send_links.dht.PAUSE_SECONDS", 0.0)
     notes: list[str] = []
     lookups: list[None] = []
