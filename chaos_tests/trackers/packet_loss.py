@@ -7,24 +7,18 @@ process into a namespace too.
 
 from __future__ import annotations
 
-import ctypes
 import json
 import os
 import shutil
 import subprocess
-from pathlib import Path
 from typing import Any
 
 from chaos_tests.trackers.links import DirectedLink
 from chaos_tests.trackers.tracker_cluster import TrackerCluster
+from testkit.network_namespaces import Host, Unavailable, enter
 
 NETWORK = "10.79.0"
 BRIDGE_ADDRESS = f"{NETWORK}.254"
-CLONE_NEWNET = 0x40000000
-
-
-class Unavailable(Exception):
-    """This machine cannot provide namespaces. The message says why."""
 
 
 def _run(*words: str) -> str:
@@ -90,9 +84,7 @@ class Network:
 
     def enter(self) -> None:
         """Move this process and its future children into the bridge's namespace. Call this before starting threads."""
-        with Path(f"/run/netns/{self.bridge}").open() as namespace:
-            if ctypes.CDLL(None, use_errno=True).setns(namespace.fileno(), CLONE_NEWNET):
-                raise Unavailable(f"setns: {os.strerror(ctypes.get_errno())}")
+        enter(Host(self.bridge, BRIDGE_ADDRESS))
 
     def prefix(self, node_id: str) -> list[str]:
         return ["ip", "netns", "exec", self.names[node_id]]

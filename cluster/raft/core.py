@@ -51,14 +51,14 @@ from cluster.raft.snapshots.sending import SnapshotSending
 from cluster.raft.status import cluster_status
 from cluster.raft.storage.journal import Journal
 from cluster.raft.transport.interface import ConnectionEvents, Connections
-from cluster.raft.wall_clocks import SEND_SECONDS, WallClocks
+from cluster.raft.wall_clocks import WallClocks
 from trimaran.hints import command_line
 
 log = logging.getLogger("cluster.raft")
 
 # The kernel keeps a connection open while the other node's event loop is blocked, for example by its disk. The
 # status therefore shows a node as unreachable once it has missed two of its periodic introductions.
-_SILENCE_SECONDS = 3 * SEND_SECONDS
+_SILENT_INTERVALS = 3
 # The interval between the ticks of a cluster's only node while it has nothing to do. The journal needs one a second.
 _IDLE_TICK_SECONDS = 1.0
 
@@ -170,6 +170,13 @@ class RaftCore:
         self.raft.elections.reset_timer()
         self._tick()
 
+    def use_home_timers(self, enabled: bool) -> None:
+        """Switch between the configured timers and those for homes. Timers affect only liveness, never safety."""
+        if enabled != self.state.settings.has_home_timers:
+            self.state.settings = self.settings.with_home_timers() if enabled else self.settings
+            if self.state.leader_id is not None:
+                self.raft.elections.reset_timer()
+
     def reject_proposals(self) -> None:
         """Reject new proposals because the node is about to stop. Pending proposals may still be applied."""
         self.proposals.reject_new(STOPPING)
@@ -221,7 +228,7 @@ class RaftCore:
         if self.state.stopped:
             return
         self._is_tick_postponed = self._is_alone_and_idle()
-        seconds = _IDLE_TICK_SECONDS if self._is_tick_postponed else self.settings.tick_seconds
+        seconds = _IDLE_TICK_SECONDS if self._is_tick_postponed else self.state.settings.tick_seconds
         self._timer = self.runtime.call_later(seconds, self._tick)
         now = self.runtime.now()
         if self.processes.may_be_clone:
@@ -237,7 +244,7 @@ class RaftCore:
         self.snapshot_sending.tick(now)
         self.snapshot_creation.tick()
         self.operator_requests.tick(now)
-        if self.wall_clocks.is_sending_due(now):
+        if self.wall_clocks.is_sending_due(now, self.state.settings.introduction_seconds):
             for node_id in sorted(self._connected):
                 self._introduce(node_id)
         self.proposals.propose_soon()
@@ -258,7 +265,7 @@ class RaftCore:
         if self._is_tick_postponed and self._timer is not None:
             self._is_tick_postponed = False
             self._timer.cancel()
-            self._timer = self.runtime.call_later(self.settings.tick_seconds, self._tick)
+            self._timer = self.runtime.call_later(self.state.settings.tick_seconds, self._tick)
 
     def submit(self, command: bytes, deadline: float, on_outcome: Callable[[ProposalOutcome], None]) -> None:
         self._resume_ticks()
@@ -278,15 +285,13 @@ class RaftCore:
         self.operator_requests.submit(action, argument, deadline, on_outcome)
 
     def status(self) -> ConsensusStatus:
-        now = self.runtime.now()
+        heard_after = self.runtime.now() - _SILENT_INTERVALS * self.state.settings.introduction_seconds
         return cluster_status(
             self.raft,
             self.membership,
             self.disk_health,
             self._cluster_versions | {self.state.node_id: self.state_machine.cluster_version_max},
-            silent_nodes={
-                node_id for node_id, heard_at in self._heard_at.items() if now - heard_at > _SILENCE_SECONDS
-            },
+            silent_nodes={node_id for node_id, heard_at in self._heard_at.items() if heard_at < heard_after},
             has_clone=self.processes.is_duplicated(),
         )
 

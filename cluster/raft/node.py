@@ -30,7 +30,7 @@ from cluster.raft.proposals.outcomes import STOPPING
 from cluster.raft.runtime import AsyncioRuntime, Runtime
 from cluster.raft.settings import RaftSettings
 from cluster.raft.transport.interface import ConnectionEvents, Connections
-from cluster.raft.transport.transport import Transport
+from cluster.raft.transport.transport import LinkHooks, Transport
 
 _STOP_SECONDS_MAX = 3.0
 
@@ -112,9 +112,9 @@ class RaftNode:
             raise
         core.begin()
 
-    def redirect(self, node_id: str, address: str | None) -> None:
-        """Dial a member at another HOST:PORT, or again at its usual one. Open connections and the key check stay."""
-        self.core.membership.connections.redirect(node_id, address)
+    def use_home_timers(self, enabled: bool) -> None:
+        """Switch to `RaftSettings.with_home_timers`, or back. All nodes of a cluster must make the same choice."""
+        self.core.use_home_timers(enabled)
 
     async def stop(self) -> None:
         core, environment = self._core, self._environment
@@ -246,7 +246,9 @@ class _RealEnvironment:
         listen: tuple[str, int],
         server_tls: ssl.SSLContext,
         client_tls: ssl.SSLContext,
+        hooks: LinkHooks | None,
     ) -> None:
+        self._hooks = hooks
         self._folder = FolderDisk(data_dir)
         loop = asyncio.get_running_loop()
         self._syncer = ThreadSyncer(loop.call_soon_threadsafe)
@@ -266,6 +268,7 @@ class _RealEnvironment:
             listen_port=self._port,
             server_tls=self._server_tls,
             client_tls=self._client_tls,
+            hooks=self._hooks,
         )
         return self._transport
 
@@ -290,6 +293,7 @@ def open_node(
     listen: tuple[str, int] | None = None,
     server_tls: ssl.SSLContext,
     client_tls: ssl.SSLContext,
+    hooks: LinkHooks | None = None,
 ) -> RaftNode:
     """Create a node with a real data folder and TCP transport. Nothing is opened until `start`.
 
@@ -301,5 +305,7 @@ def open_node(
         listen = (host.strip("[]"), int(port))
     address = listen
     return RaftNode(
-        settings, state_machine, lambda: _RealEnvironment(settings, data_dir, address, server_tls, client_tls)
+        settings,
+        state_machine,
+        lambda: _RealEnvironment(settings, data_dir, address, server_tls, client_tls, hooks),
     )

@@ -2,7 +2,7 @@
 
 The tracker's configuration loader fills them from flags, environment variables and the configuration file.
 The heartbeat interval must be much shorter than the election timeout, and a partitioned leader must step down
-within 1.5 seconds.
+within 1.5 seconds. That suits servers. A cluster with a tracker in a home uses `with_home_timers` instead.
 
 The reference page for tracker settings is generated from the trailing comments, so keep each on its field's
 line.
@@ -12,7 +12,7 @@ A `copy_check_seconds` of 0 disables the startup check for a clone.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from cluster.consensus import NodeInfo
 
@@ -33,6 +33,9 @@ class RaftSettings:
     peers: tuple[tuple[str, str], ...] = ()
     """Address overrides as (node id, HOST:PORT). Each applies until the node's address in the membership changes.
     """
+
+    has_home_timers: bool = False
+    """Whether these settings are the result of `with_home_timers`."""
 
     election_seconds_min: float = 0.6  # lower bound of the randomized election timeout
     election_seconds_max: float = 1.2  # upper bound of the randomized election timeout
@@ -69,5 +72,28 @@ class RaftSettings:
             raise ValueError(
                 "the timeouts must satisfy 3 * heartbeat_seconds < election_seconds_min < election_seconds_max"
             )
-        if not self.heartbeat_seconds < self.leader_fallback_seconds <= 1.5:
+        if not self.has_home_timers and not self.heartbeat_seconds < self.leader_fallback_seconds <= 1.5:
             raise ValueError("leader_fallback_seconds must be between heartbeat_seconds and 1.5")
+
+    @property
+    def introduction_seconds(self) -> float:
+        """The interval at which a node sends its `Introduction` again."""
+        return 20.0 if self.has_home_timers else 5.0
+
+    def with_home_timers(self) -> RaftSettings:
+        """Return these settings with timers for laptops, whose links are slow, lossy and metered.
+
+        At a round trip of 800 ms, TCP needs about four seconds for a packet that is lost twice. The election timeout
+        covers that and a heartbeat interval, and still lets sync resume within 20 seconds after the leader is gone.
+        """
+        return replace(
+            self,
+            has_home_timers=True,
+            election_seconds_min=8.0,
+            election_seconds_max=10.0,
+            heartbeat_seconds=2.5,
+            leader_fallback_seconds=10.0,
+            tick_seconds=0.25,
+            transfer_seconds_max=3.0,
+            lost_leader_seconds_max=1.0,
+        )

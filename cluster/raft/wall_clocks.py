@@ -10,7 +10,6 @@ from typing import Final
 
 from cluster.raft.runtime import Runtime
 
-SEND_SECONDS: Final = 5.0
 # The time allowed, after the first connection, for the other running nodes to connect.
 CONNECTING_SECONDS: Final = 5.0
 
@@ -18,17 +17,17 @@ CONNECTING_SECONDS: Final = 5.0
 class WallClocks:
     def __init__(self, runtime: Runtime) -> None:
         self._runtime = runtime
-        self._send_at = runtime.now() + SEND_SECONDS
+        self._sent_at = runtime.now()
         self._connecting_until = 0.0  # Until then, more nodes may be about to report their clocks.
         # Each node's wall clock minus this node's monotonic clock. The difference stays constant as time
         # passes, and is not affected when this node's wall clock jumps.
         self._others_ms: dict[str, float] = {}
 
-    def is_sending_due(self, now: float) -> bool:
+    def is_sending_due(self, now: float, interval_seconds: float) -> bool:
         """Whether it is time to send this node's clock again. Returns True once per interval."""
-        if now < self._send_at:
+        if now < self._sent_at + interval_seconds:
             return False
-        self._send_at = now + SEND_SECONDS
+        self._sent_at = now
         return True
 
     def record(self, node_id: str, wall_ms: int) -> None:

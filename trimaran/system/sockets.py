@@ -36,11 +36,11 @@ def limit_unacknowledged_time(opened: socket.socket, timeout_ms: int) -> None:
     _set_tcp_option(opened, "TCP_USER_TIMEOUT", timeout_ms)
 
 
-def probe_every_second(opened: socket.socket, probes_max: int) -> None:
-    """Enable TCP keepalives, which close an idle connection after this many unanswered probes."""
+def enable_keepalives(opened: socket.socket, idle_seconds: int, probes_max: int) -> None:
+    """Probe an idle connection once a second, and close it after this many unanswered probes."""
     opened.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    _set_tcp_option(opened, "TCP_KEEPIDLE", 1)
-    _set_tcp_option(opened, "TCP_KEEPALIVE", 1)  # The macOS name for TCP_KEEPIDLE.
+    _set_tcp_option(opened, "TCP_KEEPIDLE", idle_seconds)
+    _set_tcp_option(opened, "TCP_KEEPALIVE", idle_seconds)  # The macOS name for TCP_KEEPIDLE.
     _set_tcp_option(opened, "TCP_KEEPINTVL", 1)
     _set_tcp_option(opened, "TCP_KEEPCNT", probes_max)
 

@@ -19,12 +19,15 @@ from cluster.raft.algorithm.syncobj_adapter import CANDIDATE
 from cluster.raft.disk import DiskFullError
 from cluster.raft.messages import PreVote, RequestPreVote, RequestVote, TimeoutNow, Vote
 
+# With home timers, a node without a leader repeats its pre-vote this often, instead of after each election timeout.
+# A pre-vote disturbs nobody, and a laptop that has just connected should not wait.
+_PRE_VOTE_RETRY_SECONDS = (2.0, 3.0)
+
 
 class Elections:
     def __init__(self, state: RaftState, replication: Replication) -> None:
         self._state = state
         self._replication = replication
-        self._settings = state.settings
         self._runtime = state.runtime
         # When the leader was last heard from; None after its connection is lost.
         self._leader_contact_at: float | None = None
@@ -37,7 +40,7 @@ class Elections:
     def reset_timer(self) -> None:
         """Restart the election timer with a randomized timeout."""
         seconds = self._runtime.random.uniform(
-            self._settings.election_seconds_min, self._settings.election_seconds_max
+            self._state.settings.election_seconds_min, self._state.settings.election_seconds_max
         )
         self._deadline = self._runtime.now() + seconds
 
@@ -49,7 +52,7 @@ class Elections:
         """Shorten the election timeout. If the leader is still alive, the pre-vote fails harmlessly."""
         self._leader_contact_at = None
         soon = self._runtime.now() + self._runtime.random.uniform(
-            0.01, self._settings.lost_leader_seconds_max
+            0.01, self._state.settings.lost_leader_seconds_max
         )
         self._deadline = min(self._deadline, soon)
 
@@ -68,6 +71,8 @@ class Elections:
         if not state.other_voters:
             self._start_election()
             return
+        if state.settings.has_home_timers:
+            self._deadline = now + self._runtime.random.uniform(*_PRE_VOTE_RETRY_SECONDS)
         message = RequestPreVote(state.term + 1, state.last_index, state.last_term, self._pre_vote_round)
         for node_id in state.other_voters:
             state.host.send(node_id, message)
@@ -80,7 +85,7 @@ class Elections:
         has_leader = state.is_leader or (
             state.leader_id not in (None, node_id)
             and self._leader_contact_at is not None
-            and self._runtime.now() - self._leader_contact_at < self._settings.election_seconds_min
+            and self._runtime.now() - self._leader_contact_at < self._state.settings.election_seconds_min
         )
         # `m.term` is the term in which the sender would stand. A pre-vote changes no state on this node.
         can_vote = not state.disk_full and state.journal.is_term_synced

@@ -25,7 +25,6 @@ _IN_FLIGHT_APPENDS = 8  # Limits the bytes in flight to one follower, in multipl
 class Replication:
     def __init__(self, state: RaftState) -> None:
         self._state = state
-        self._settings = state.settings
         self._runtime = state.runtime
         self._heartbeat_at = -math.inf
         self._is_commit_notice_scheduled = False  # Whether a call to `_notify_followers` is scheduled.
@@ -54,10 +53,10 @@ class Replication:
 
     def tick(self, now: float) -> None:
         """Send a heartbeat when one is due. Step down if no majority responds (Raft thesis, 6.2)."""
-        if now - self.quorum_contact_at() > self._settings.leader_fallback_seconds:
+        if now - self.quorum_contact_at() > self._state.settings.leader_fallback_seconds:
             self._state.step_down()
             self._state.host.on_quorum_lost()
-        elif now - self._heartbeat_at >= self._settings.heartbeat_seconds:
+        elif now - self._heartbeat_at >= self._state.settings.heartbeat_seconds:
             self._heartbeat_at = now
             self._send_to_all(heartbeat=True)
 
@@ -120,8 +119,8 @@ class Replication:
         while (
             progress.next_index <= last
             # Here this setting limits messages, each of which may carry several entries.
-            and len(progress.in_flight) < self._settings.unacknowledged_entries_max
-            and progress.in_flight_bytes < _IN_FLIGHT_APPENDS * self._settings.append_bytes
+            and len(progress.in_flight) < self._state.settings.unacknowledged_entries_max
+            and progress.in_flight_bytes < _IN_FLIGHT_APPENDS * self._state.settings.append_bytes
         ):
             entries, size_bytes = self._entries_from(progress.next_index)
             if not self._send_entries(node_id, progress, progress.next_index - 1, entries):
@@ -134,11 +133,11 @@ class Replication:
     def _entries_from(self, index: int) -> tuple[list[Entry], int]:
         """Return the entries for one message, starting at `index`, and the total size of their commands in bytes."""
         start = index - self._state.first_index
-        entries: list[Entry] = self._state.journal[start : start + self._settings.append_entries]
+        entries: list[Entry] = self._state.journal[start : start + self._state.settings.append_entries]
         size_bytes = 0
         for count, (command, _, _) in enumerate(entries, start=1):
             size_bytes += len(command)
-            if size_bytes >= self._settings.append_bytes:
+            if size_bytes >= self._state.settings.append_bytes:
                 return entries[:count], size_bytes
         return entries, size_bytes
 
@@ -277,3 +276,6 @@ class Replication:
         for node_id in state.others:
             if state.progress[node_id].commit_sent < state.commit_index:
                 self._send(node_id, heartbeat=True)
+        if state.settings.has_home_timers:
+            # Every follower has just had a message, and links are metered.
+            self._heartbeat_at = self._runtime.now()

@@ -41,12 +41,6 @@ class MemberConnections:
             # The delay gives the leader time to notify the node of its removal.
             self._state.runtime.call_later(_HANG_UP_SECONDS, partial(self._hang_up, node_id))
 
-    def redirect(self, node_id: str, address: str | None) -> None:
-        if (node := self._dialled.get(node_id)) is not None:
-            self._connections.dial(
-                replace(node, raft=address) if address else self._with_address_override(node)
-            )
-
     def _with_address_override(self, node: NodeInfo) -> NodeInfo:
         """Apply the operator's address override, unless the node's address in the configuration has since changed."""
         moved_to = self._address_overrides.get(node.node_id)

@@ -31,6 +31,9 @@ class Hello(msgspec.Struct, frozen=True, array_like=True, tag=101):
     `dialled` is the id of the node that the sender expects to reach, and `connection` is a random id for this
     connection. `held` lists the ids of the sender's other connections to the receiver. The receiver closes
     any other connection to the sender as stale.
+
+    `takes_notes` says that the sender understands `Note`, as all nodes do since release 1.2. `is_in_home` says that
+    it runs on a user's device.
     """
 
     protocol: int
@@ -39,13 +42,17 @@ class Hello(msgspec.Struct, frozen=True, array_like=True, tag=101):
     dialled: str
     connection: int
     held: list[int]
+    takes_notes: bool = False
+    is_in_home: bool = False
 
 
 class Welcome(msgspec.Struct, frozen=True, array_like=True, tag=102):
-    """Accepts a connection. From then on, both nodes may send messages."""
+    """Accepts a connection. From then on, both nodes may send messages. The last two fields are as in `Hello`."""
 
     protocol: int
     node_id: str
+    takes_notes: bool = False
+    is_in_home: bool = False
 
 
 class Reject(msgspec.Struct, frozen=True, array_like=True, tag=103):
@@ -54,14 +61,20 @@ class Reject(msgspec.Struct, frozen=True, array_like=True, tag=103):
     reason: str
 
 
+class Note(msgspec.Struct, frozen=True, array_like=True, tag=104):
+    """Carries data for the receiver's `LinkHooks`. Raft never sees it."""
+
+    body: bytes
+
+
 Greeting = Hello | Welcome | Reject
 
 _encoder = msgspec.msgpack.Encoder()
-_messages: msgspec.msgpack.Decoder[Message] = msgspec.msgpack.Decoder(Message)
+_messages: msgspec.msgpack.Decoder[Message | Note] = msgspec.msgpack.Decoder(Message | Note)
 _greetings: msgspec.msgpack.Decoder[Greeting] = msgspec.msgpack.Decoder(Greeting)
 
 
-def encode(message: Message | Greeting) -> bytearray:
+def encode(message: Message | Note | Greeting) -> bytearray:
     """Encode a message as a frame. The caller must keep the message within `FRAME_BYTES_MAX`."""
     frame = bytearray(_LENGTH.size)
     _encoder.encode_into(message, frame, _LENGTH.size)
@@ -71,7 +84,7 @@ def encode(message: Message | Greeting) -> bytearray:
     return frame
 
 
-def decode_message(body: bytes | memoryview) -> Message:
+def decode_message(body: bytes | memoryview) -> Message | Note:
     try:
         return _messages.decode(body)
     except DECODE_ERRORS as error:

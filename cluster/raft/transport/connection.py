@@ -16,7 +16,8 @@ import ipaddress
 import socket
 from collections import deque
 from collections.abc import Sequence
-from dataclasses import dataclass
+from contextlib import suppress
+from dataclasses import dataclass, replace
 from typing import Any, Protocol
 
 from cluster.api.certificates import key_fingerprint, remote_certificate
@@ -28,6 +29,7 @@ from cluster.raft.transport.codec import (
     FrameError,
     FrameReader,
     Hello,
+    Note,
     Reject,
     Welcome,
     decode_greeting,
@@ -36,7 +38,7 @@ from cluster.raft.transport.codec import (
 )
 from trimaran.network.abort import abort
 from trimaran.network.tls_buffers import use_large_tls_buffer
-from trimaran.system.sockets import limit_unacknowledged_time, probe_every_second
+from trimaran.system.sockets import enable_keepalives, limit_unacknowledged_time
 
 _WRITE_BYTES = 256 * 1024
 
@@ -53,7 +55,20 @@ class TransportLimits:
     backoff_seconds_min: float = 0.05
     backoff_seconds_max: float = 0.5
     silence_seconds: float = 2.0  # The TCP timeout for unacknowledged data and keepalive probes.
+    keepalive_seconds: int = 1  # The idle time before the first keepalive probe.
     close_seconds: float = 0.5  # The time allowed for flushing queued messages when closing.
+
+    def for_homes(self) -> TransportLimits:
+        """Return the limits for a link with a home at either end, which may be slow, lossy and metered."""
+        return replace(
+            self,
+            handshake_seconds=10.0,
+            greeting_seconds=8.0,
+            connect_seconds=5.0,
+            backoff_seconds_max=4.0,
+            silence_seconds=12.0,
+            keepalive_seconds=6,
+        )
 
 
 class ConnectionOwner(Protocol):
@@ -61,8 +76,6 @@ class ConnectionOwner(Protocol):
 
     def check_dialled(self, node: NodeInfo, fingerprint: str) -> None:
         """Raise `FrameError` if `fingerprint` does not match the key of the dialled node."""
-
-    def hello(self, node: NodeInfo) -> Hello: ...
 
     def welcome(self) -> Welcome: ...
 
@@ -80,6 +93,8 @@ class ConnectionOwner(Protocol):
 
     def deliver(self, node_id: str, message: Message) -> None: ...
 
+    def deliver_note(self, fingerprint: str, note: Note) -> None: ...
+
 
 class Connection(asyncio.Protocol):
     """One TCP or TLS connection. `dialled` is the expected remote node, or None for an incoming connection."""
@@ -90,6 +105,7 @@ class Connection(asyncio.Protocol):
         self.node_id: str | None = None  # The remote node's id, set when the greeting is complete.
         self.number = 0  # A random connection id, chosen by the dialling node.
         self.fingerprint = ""  # The fingerprint of the remote key.
+        self.remote_greeting: Hello | Welcome | None = None
         loop = asyncio.get_running_loop()
         self.greeted: asyncio.Future[None] = loop.create_future()
         """Resolves when the greeting is complete, or fails with `FrameError`."""
@@ -116,21 +132,32 @@ class Connection(asyncio.Protocol):
             self.fingerprint = _fingerprint_of(transport)
             if self.dialled is not None:
                 self.owner.check_dialled(self.dialled, self.fingerprint)
-                hello = self.owner.hello(self.dialled)
-                self.number = hello.connection
-                self._write_now(hello)
         except FrameError as error:
             self.end(str(error))
+
+    def greet(self, hello: Hello) -> None:
+        """Begin the greeting on a dialled connection, unless it has ended. `greeted` has the outcome."""
+        if not self._has_ended:
+            self.number = hello.connection
+            self._write_now(hello)
+
+    def apply_limits(self, limits: TransportLimits) -> None:
+        """Change the TCP timeouts of an open connection."""
+        assert self._transport is not None
+        with suppress(OSError):  # The connection has just been closed.
+            prepare(self._transport.get_extra_info("socket"), limits)
 
     def data_received(self, data: bytes) -> None:
         try:
             for body in self._reader.feed(data):
                 if self._has_ended:
                     return
-                if self.node_id is not None:
-                    self.owner.deliver(self.node_id, decode_message(body))
-                else:
+                if self.node_id is None:
                     self._greeting(body)
+                elif isinstance(message := decode_message(body), Note):
+                    self.owner.deliver_note(self.fingerprint, message)
+                else:
+                    self.owner.deliver(self.node_id, message)
         except FrameError as error:
             self.end(str(error))
 
@@ -191,7 +218,7 @@ class Connection(asyncio.Protocol):
                 raise FrameError(f"rejected: {greeting.reason[:200]}")
             if not isinstance(greeting, Welcome) or greeting.node_id != self.dialled.node_id:
                 raise FrameError("unexpected response to the greeting")
-            self._established(greeting.node_id, held=None)
+            self._established(greeting, held=None)
             return
         if not isinstance(greeting, Hello):
             raise FrameError("the greeting is missing")
@@ -202,10 +229,10 @@ class Connection(asyncio.Protocol):
         self._write_now(self.owner.welcome())
         self._reader.bytes_max = FRAME_BYTES_MAX
         self.number = greeting.connection
-        self._established(greeting.node_id, greeting.held)
+        self._established(greeting, greeting.held)
 
-    def _established(self, node_id: str, held: list[int] | None) -> None:
-        self.node_id = node_id
+    def _established(self, greeting: Hello | Welcome, held: list[int] | None) -> None:
+        self.node_id, self.remote_greeting = greeting.node_id, greeting
         if not self.greeted.done():
             self.greeted.set_result(None)
         self.owner.established(self, held)
@@ -263,7 +290,7 @@ def prepare(descriptor: socket.socket, limits: TransportLimits) -> None:
     descriptor.setblocking(False)
     descriptor.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     limit_unacknowledged_time(descriptor, int(limits.silence_seconds * 1000))
-    probe_every_second(descriptor, max(1, round(limits.silence_seconds)))
+    enable_keepalives(descriptor, limits.keepalive_seconds, max(1, round(limits.silence_seconds)))
 
 
 def _fingerprint_of(transport: asyncio.Transport) -> str:

@@ -9,7 +9,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from chaos_tests.trackers.packet_loss import Network, PacketLink, Unavailable
+from chaos_tests.trackers.packet_loss import Network, PacketLink
+from testkit.network_namespaces import Unavailable
 
 # Nothing listens on the port. A packet that arrives is answered with a reset, and a dropped packet causes a
 # timeout.

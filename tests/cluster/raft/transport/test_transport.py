@@ -24,12 +24,35 @@ from cluster.consensus import ConsensusStartError, NodeInfo
 from cluster.node.certificates import authority as tls
 from cluster.raft.messages import AppendEntries, Message, Probe, SnapshotChunk
 from cluster.raft.transport.codec import FRAME_BYTES_MAX, Hello, decode_greeting, encode
-from cluster.raft.transport.transport import Transport, TransportLimits
+from cluster.raft.transport.transport import Route, Transport, TransportLimits
 from testkit.network.ports import free_ports
 from testkit.trackers.node_credentials import Credentials
 from testkit.waiting import until
 
 CLUSTER = "c1"
+
+
+class Hooks:
+    """The hooks of a node in a home, which dials the given routes."""
+
+    is_in_home = True
+
+    def __init__(self, *routes: Route) -> None:
+        self.routes = list(routes)
+        self.notes: list[tuple[str, bytes]] = []
+        self.unknown_keys: list[str] = []
+
+    def attach(self, transport: Transport) -> None:
+        pass
+
+    def routes_to(self, node: NodeInfo) -> list[Route]:
+        return self.routes
+
+    def on_unknown_node(self, fingerprint: str) -> None:
+        self.unknown_keys.append(fingerprint)
+
+    def on_note(self, fingerprint: str, body: bytes) -> None:
+        self.notes.append((fingerprint, body))
 
 
 class Node:
@@ -43,6 +66,7 @@ class Node:
         self.events: list[str] = []
         self.on_each: Callable[[str, Message], None] | None = None
         self.transport: Transport
+        self.hooks: Hooks | None = None
 
     async def open(self, port: int = 0, cluster_id: str = CLUSTER, **limits: float) -> Node:
         self.transport = Transport(
@@ -54,6 +78,7 @@ class Node:
             server_tls=self.credentials.server(),
             client_tls=self.credentials.client(),
             limits=TransportLimits(**limits),  # type: ignore[arg-type]
+            hooks=self.hooks,
         )
         await self.transport.open()
         return self
@@ -99,6 +124,12 @@ class World:
             credentials = self.credentials(node_id)
         node = await Node(node_id, self.members, credentials).open(**options)  # type: ignore[arg-type]
         self.nodes.append(node)
+        return node
+
+    async def home(self, node_id: str, hooks: Hooks, *, member: bool = True) -> Node:
+        node = Node(node_id, self.members, self.credentials(node_id, member=member))
+        node.hooks = hooks
+        self.nodes.append(await node.open())
         return node
 
     async def pair(self, **limits: float) -> tuple[Node, Node]:
@@ -147,7 +178,7 @@ async def test_simultaneous_dialling_delivers_each_message_once(world: World) ->
 
     def has_settled() -> bool:
         # Greetings that cross can make a node close a connection, which loses what the other still sends on it.
-        ones, twos = set(one.transport.hello(two.info).held), set(two.transport.hello(one.info).held)
+        ones, twos = set(one.transport._hello(two.info).held), set(two.transport._hello(one.info).held)
         return (
             bool(ones)
             and ones == twos
@@ -569,3 +600,42 @@ async def test_close_flushes_queued_messages(world: World) -> None:
     await one.transport.close()
     await until(lambda: len(two.messages) == 200)
     await until(lambda: not two.transport.connected("n1"))
+
+
+def route_to(node: Node) -> Route:
+    return Route("127.0.0.1", node.transport.port, is_api_port=True)
+
+
+async def test_only_the_route_with_the_right_key_and_protocol_is_greeted(world: World) -> None:
+    other, wanted = await world.home("n2", Hooks()), await world.home("n3", wanted_hooks := Hooks())
+    # The API of an earlier release has the node's key, but does not speak Raft.
+    async with await asyncio.start_server(
+        lambda *_: None, "127.0.0.1", 0, ssl=wanted.credentials.server()
+    ) as api:
+        api_route = Route("127.0.0.1", api.sockets[0].getsockname()[1], is_api_port=True)
+        dialler = await world.home(
+            "n1", Hooks(api_route, route_to(other), route_to(wanted), route_to(wanted))
+        )
+        dialler.transport.dial(wanted.info)
+        await check_alive(dialler, wanted)
+        assert dialler.transport.send_note(wanted.info, b"note")
+        await until(lambda: wanted_hooks.notes == [(dialler.info.key_fingerprint, b"note")])
+        assert (other.events, wanted.events, dialler.events) == ([], ["+n1"], ["+n3"])
+        await dialler.transport.close()
+
+
+async def test_a_note_goes_only_to_the_key_that_it_is_meant_for(world: World) -> None:
+    one, two = await world.pair()
+    successor = NodeInfo("n2", two.info.raft, two.info.http, "another key")
+    assert one.transport.send_note(two.info, b"") and not one.transport.send_note(successor, b"secret")
+
+
+async def test_an_unknown_node_in_a_home_is_rejected_and_reported(world: World) -> None:
+    member = await world.home("n1", hooks := Hooks())
+    server = await world.node("n2", world.credentials("n2", member=False))
+    newcomer = await world.home("n3", Hooks(route_to(member)), member=False)
+    for node in (server, newcomer):
+        node.transport.dial(member.info)
+    await until(lambda: len(hooks.unknown_keys) >= 3)
+    assert set(hooks.unknown_keys) == {newcomer.info.key_fingerprint}
+    assert member.events == []
