@@ -6,12 +6,13 @@ replicas store it on fewer than two devices. `CopyCounter` decides which devices
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterator
+from collections.abc import Collection, Container, Iterator
 from dataclasses import dataclass, field
+from itertools import islice
 from operator import itemgetter
 from typing import Final, NamedTuple
 
-from trimaran.reports import CopyCount, Device
+from trimaran.reports import CopyCount, Device, TrackerCandidate
 
 from . import limits
 from .copies import CopyCounter
@@ -39,6 +40,23 @@ def tracker_offer_views(
         for peer_id, secret_hash in state.tracker_offers.rows(group).items()
         if peer_id not in members and (secret_hash or peer_id in approved)
     ]
+
+
+def tracker_candidates(
+    state: State, copy_counter: CopyCounter, group: str, node_ids: Collection[str]
+) -> list[TrackerCandidate]:
+    """Return some devices that could run a tracker, if the cluster is in homes and needs more nodes."""
+    taken = {device.peer_id for node_id in node_ids if (device := state.tracker_devices.get(node_id))}
+    if not taken or len(node_ids) >= 3:
+        return []
+    roles = {user: member.role for user, member in state.human_members(group).items()}
+    candidates = (
+        TrackerCandidate(**copy_counter.device_fields(peer_id), is_admin=roles[user] != "member")
+        for user in sorted(roles, key=lambda user: (roles[user] == "member", user))
+        for peer_id, peer in state.user_peers(user).items()
+        if peer_id not in taken and peer.login_revision and copy_counter.is_available(peer_id)
+    )
+    return list(islice(candidates, NAMES_SHOWN_MAX))
 
 
 def replica_views(state: State, copy_counter: CopyCounter, group: str) -> list[ReplicaView]:

@@ -5,8 +5,9 @@ These commands have no actor, because the proposing node has already authorized 
 
 from __future__ import annotations
 
-from typing import Final
+from typing import ClassVar, Final
 
+from state_machine.cluster_version import CLUSTER_VERSION_1_2
 from state_machine.limits import PARTITIONS
 from state_machine.schema.fields import Number
 from state_machine.schema.operations import Access, Done, Operation, Route
@@ -65,6 +66,15 @@ class ClaimTracker(Command, tag="node.claim"):
     is_founder: bool  # This node created the cluster.
     invite_hash: str | None  # The account invite with which the user registers at the first start.
     peer_id: str = ""  # The device on which the node runs.
+
+
+class PutDiscoverySecret(Command, tag="discovery_secret.put"):
+    """Record the cluster's nodes, and adopt `secret` if there is no discovery secret or a node was removed."""
+
+    min_cluster_version: ClassVar[int] = CLUSTER_VERSION_1_2
+
+    secret: bytes  # 32 random bytes.
+    node_ids: tuple[str, ...]
 
 
 class PutOperator(Command, tag="operator.put"):

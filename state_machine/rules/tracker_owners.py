@@ -11,14 +11,23 @@ a cluster without owners, every group invite can create accounts.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from msgspec.structs import replace
 
-from state_machine.commands import ClaimTracker, ForgetNode
+from state_machine.commands import ClaimTracker, ForgetNode, PutDiscoverySecret
 from state_machine.draft import Draft
 from state_machine.rules.registry import rule
 from state_machine.schema.invites import NEVER_MS, AccountGrant, AnyGrant, Invite, TrackerGrant
 from state_machine.schema.names import is_key_user
-from state_machine.state.rows import NO_NODE, Member, TrackerDevice, TrackerOwner
+from state_machine.state.rows import (
+    DISCOVERY_SECRET,
+    NO_NODE,
+    DiscoverySecret,
+    Member,
+    TrackerDevice,
+    TrackerOwner,
+)
 from state_machine.state.state import State
 
 from .permissions import remove_invites
@@ -75,6 +84,42 @@ def forget_node(state: State, command: ForgetNode, draft: Draft) -> None:
     owner = state.tracker_owners.get(command.node_id)
     if owner is not None and owner.user is not None and not owner.is_founder:
         state.tracker_owners.put(command.node_id, replace(owner, user=None))
+
+
+@rule
+def put_discovery_secret(state: State, command: PutDiscoverySecret, draft: Draft) -> None:
+    """Replace the secret only if a removed node knows it, because that strands the devices that are offline."""
+    current = state.discovery_secrets.get(DISCOVERY_SECRET)
+    is_safe = current is not None and set(current.node_ids) <= set(command.node_ids)
+    new = DiscoverySecret(
+        current.secret if current is not None and is_safe else command.secret, command.node_ids
+    )
+    if new != current:
+        state.discovery_secrets.put(DISCOVERY_SECRET, new)
+
+
+def may_locate_trackers(state: State, peer_id: str, node_ids: Iterable[str]) -> bool:
+    """Return whether a device may learn where the nodes in homes are, which tells where their owners are.
+
+    That is for the *team*: the members of the groups of those owners, and whoever shares a group with such a member.
+    A removed member keeps the account and can create groups, but is outside the team.
+    """
+    peer = state.peers.get(peer_id)
+    if peer is None or not (peer.login_revision or state.access_key(peer.user)):
+        return False
+    owners = {device.user for node_id in node_ids if (device := state.tracker_devices.get(node_id))}
+    if not owners or peer.user in owners:
+        return True
+    team_groups = {group for owner in owners for group in _groups_of(state, owner)}
+    groups = _groups_of(state, peer.user)
+    if groups & team_groups:
+        return True
+    colleagues = {user for group in groups for user in state.human_members(group)}
+    return any(_groups_of(state, colleague) & team_groups for colleague in colleagues)
+
+
+def _groups_of(state: State, user: str) -> set[str]:
+    return {group for group in state.groups_by_user.get(user, ()) if state.members.get(group, user)}
 
 
 def nodes_with_permissions(state: State) -> set[str]:
