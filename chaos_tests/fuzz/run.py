@@ -31,7 +31,7 @@ COMMANDS_PER_RUN: Final = 4_000
 # The rules of these commands ignore what they cannot use, so they reject nothing.
 _NEVER_REJECTED: Final = {
     *(c.AnnouncePeers, c.ClaimTracker, c.FinishOperatorAction, c.RevokeAllInvites),
-    *(c.ExpirePeers, c.RemoveKeyPeers, c.ForgetNode, c.AcknowledgeRevocations, c.Prune),
+    *(c.ExpirePeers, c.RemoveKeyPeers, c.ForgetNode, c.PutDiscoverySecret, c.AcknowledgeRevocations, c.Prune),
     *(c.RaiseClusterVersion, c.RenewPeers, c.SetPolicy, c.SweepFiles, c.SweepSwarmEntries),
     *(c.BeginTimeline, c.RecoverFromRollback, c.ConfirmAccess, c.RepeatRemoval),
 }

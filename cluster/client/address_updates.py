@@ -2,7 +2,7 @@
 
 The tracker pushes its addresses to peers with a PUT, and peers that cannot reach a tracker ask each other
 with a GET. The addresses are untrusted hints: a peer adopts them only after a node has authenticated itself
-at one of them (`fetch_node_status`).
+at one of them (`fetch_node_statuses`).
 """
 
 from __future__ import annotations
@@ -29,6 +29,7 @@ TRACKERS_PATH: Final = "/v1/trackers"  # Served by peers.
 URLS_MAX: Final = 16
 BODY_BYTES_MAX: Final = 8 << 10
 CONNECT_SECONDS: Final = 3.0
+STATUS_SECONDS_MAX: Final = 6.0  # A status takes three round trips.
 # The timeout for all addresses of one peer, which may query the trackers before it responds.
 PEER_SECONDS_MAX: Final = 12.0
 
@@ -85,10 +86,10 @@ async def read_urls(content: aiohttp.StreamReader, size_bytes: int | None) -> Tr
     return body
 
 
-async def fetch_node_status(
+async def fetch_node_statuses(
     urls: Collection[str], ca: Path, node_keys: Collection[str], is_successor: Callable[[str, str], bool]
-) -> StatusResponse | None:
-    """Query all URLs, and return the status from a node with one of these keys or from its successor, or None.
+) -> list[StatusResponse]:
+    """Query all URLs, and return the statuses from the nodes with these keys, or else from their successors.
 
     `is_successor` is called with the key fingerprint and the handover of an unknown node.
     """
@@ -101,7 +102,7 @@ async def fetch_node_status(
             if is_successor(key := _key_of_sender(status), status.handover)
         ]
         statuses = await _fetch_statuses(urls, ca, successors) if successors else []
-    return next(iter(statuses), None)
+    return statuses
 
 
 def _key_of_sender(status: StatusResponse) -> str:
@@ -118,7 +119,7 @@ async def _fetch_statuses(
                 url,
                 encode_request(Status()),
                 connect_seconds=CONNECT_SECONDS,
-                total_seconds=CONNECT_SECONDS,
+                total_seconds=STATUS_SECONDS_MAX,
             )
             for url in urls
         ]

@@ -14,7 +14,7 @@ from cluster.api.invite_links import ADDRESSES_MAX, InviteLink, LinkType, ca_pin
 from cluster.api.types import StatusResponse
 from cluster.client.client import TrackerClient
 from trimaran.hints import command_line
-from trimaran.network.addresses import is_loopback_url, is_private_url
+from trimaran.network.addresses import is_local_url, is_loopback_url, is_private_url
 
 RESPONSE_SECONDS_MAX: Final = 3.0
 
@@ -45,7 +45,7 @@ async def new_invite_link(trackers: TrackerClient, link_type: LinkType, subject:
     # Any node may be down when the link is used, so it names all of them. Addresses that change are worth
     # adding only to a key, which is used for months.
     if link_type == "key" or not status.addresses:
-        nodes = [node.address for node in status.nodes if node.role != "removed"]
+        nodes = [url for node in status.nodes if node.role != "removed" for url in node.urls[:1]]
         # Loopback addresses are useful only in a link that works only on this device anyway.
         is_local_link = is_loopback_url(first)
         others += [url for url in nodes if is_local_link or not is_loopback_url(url)]
@@ -78,7 +78,7 @@ async def addresses_for_link(trackers: TrackerClient) -> list[str]:
     """
     status = await _current_status(trackers)
     reachable_url_by_node = {node.id: node.address for node in status.nodes if node.reachable}
-    urls_in_status = {node.address for node in status.nodes} | set(status.addresses)
+    urls_in_status = {url for node in status.nodes for url in node.urls} | set(status.addresses)
 
     async def is_running(url: str) -> bool:
         if url in urls_in_status:
@@ -98,7 +98,11 @@ async def addresses_for_link(trackers: TrackerClient) -> list[str]:
         return _prefer_non_loopback(running_urls or client_urls)[:1]
     # The responding node's addresses change, and `status.addresses` has the current ones. While its device is
     # disconnected, the membership still lists its last address, which must not go into the link.
-    candidates = [*status.addresses, *running_urls]
+    # Another node's first URL is its public one, if it has one. This node may be in a cafe, and have none.
+    others = [
+        node.urls[0] for node in status.nodes if node.reachable and node.addresses and node.id != status.node
+    ]
+    candidates = sorted([*status.addresses, *others], key=is_local_url) + running_urls
     membership_url = reachable_url_by_node.get(status.node)
     if membership_url not in status.addresses:
         candidates = [url for url in candidates if url != membership_url]

@@ -16,7 +16,7 @@ from urllib.parse import urlsplit
 import aiohttp
 
 from cluster.api.logins import Login
-from cluster.api.types import Status, StatusResponse, WatchMessage
+from cluster.api.types import NodeView, Status, StatusResponse, WatchMessage
 from cluster.client.candidates import Candidates
 from cluster.client.errors import ApiProblem, TrackerError, Unavailable, UnknownOutcome
 from cluster.client.failover import Failover
@@ -34,11 +34,13 @@ from cluster.client.http_exchange import (
 from cluster.client.latest_position import LatestPosition
 from cluster.client.trusted_ca import TrustedCa
 from cluster.client.watch_stream import Heartbeat, WatchStream
+from trimaran.network.addresses import is_local_url
 from trimaran.network.lifo_connector import LifoConnector, tracker_dialer
 from trimaran.tasks import cancel_and_wait
 
 LEARN_SECONDS = 300.0
 """The interval between discoveries. Signing key events in the event stream also trigger a discovery."""
+HOME_LEARN_SECONDS = 30.0  # The interval if a node is in a home, and so may move.
 LEARN_DEADLINE_SECONDS = 10.0
 
 
@@ -91,6 +93,7 @@ class TrackerPool:
         self._clock = clock
         self.candidates = Candidates(urls, jitter)
         self._set_discovered(discovered)
+        self.public_urls_of_homes: dict[str, tuple[str, ...]] = {}
         self.trusted_ca = TrustedCa(ca, client_certificate)
         self.connector = LifoConnector(tracker_dialer(), keepalive_timeout=30.0)
         self._http = aiohttp.ClientSession(
@@ -191,7 +194,7 @@ class TrackerPool:
     async def status(self, deadline_seconds: float, login: Login | None) -> StatusResponse:
         """Fetch the cluster status, and update the known nodes and the CA from it. Raises `TrackerError`.
 
-        The route is open. `login` only selects the connections that are already established.
+        The route is open, but tells a device of the team more if it presents its `login`.
         """
         response = await self._failover.call(encode_request(Status(), login=login), deadline_seconds)
         assert isinstance(response, StatusResponse)
@@ -200,12 +203,25 @@ class TrackerPool:
 
     async def update_from_status(self, response: StatusResponse) -> None:
         """Update the known nodes and the trusted CA from an authenticated status response."""
-        self._next_discovery_at = self._clock() + LEARN_SECONDS
+        has_homes = bool(response.addresses) or any(node.addresses != [] for node in response.nodes)
+        self._next_discovery_at = self._clock() + (HOME_LEARN_SECONDS if has_homes else LEARN_SECONDS)
         self.candidates.node_count = len(response.nodes)
-        self._set_discovered([*response.addresses, *(node.address for node in response.nodes)])
+        urls = [*response.addresses, *(url for node in response.nodes for url in node.urls)]
+        # A node in a home that has no quorum may know less than this client, and none tells everything to everyone.
+        if (has_homes and not response.quorum) or any(node.addresses is None for node in response.nodes):
+            urls += self.candidates.urls()
+        self._set_discovered(urls)
+        self.public_urls_of_homes = {
+            node.id: self._public_urls(node) for node in response.nodes if len(response.nodes) > 1
+        }
         if self._on_discovered is not None:
             await self._on_discovered(self.candidates.urls(), response)
         await asyncio.to_thread(self.trusted_ca.switch_to, response.ca_pem)
+
+    def _public_urls(self, node: NodeView) -> tuple[str, ...]:
+        if node.addresses is None:
+            return self.public_urls_of_homes.get(node.id, ())
+        return tuple(url for url in node.addresses if not is_local_url(url))
 
     async def watch(
         self, request: Callable[[int], Request], since: int, silence_seconds: float

@@ -4,6 +4,7 @@ There are separate pools of connection slots for TLS handshakes, unauthenticated
 that unauthenticated clients cannot displace users.
 
 The port is shared with the `Relay`, which takes over the connections that are meant for a peer behind NAT.
+A node in a home also accepts Raft connections there, so that it needs only one open port.
 
 The slot of a connection affects only eviction and scheduling: the dispatcher authenticates every request again.
 """
@@ -96,6 +97,7 @@ class LimitedSite(AcceptorSite):
         )
         settings = service.settings
         self._relay = service.relay
+        self._links = service.links
         self._pace = HandshakeRateLimiter(_HANDSHAKES_PER_SECOND)
         self._tls = tls
         self._unread_timeout_ms = round(settings.unread_seconds * 1000)
@@ -105,6 +107,8 @@ class LimitedSite(AcceptorSite):
         if await self._relay.receive(client, address):
             return
         wait_for_turn = partial(self._pace.wait_for_turn, client, client_network(address))
+        if await self._links.take_raft_connection(client, address, wait_for_turn):
+            return
         await accept_with_tls(
             self._http_server, client, address, self._tls, _HANDSHAKE_SECONDS, wait_for_turn
         )

@@ -45,11 +45,13 @@ _DEFAULTS = {
     "peers": "",
 }
 # How long a restarted embedded tracker waits to detect a running clone of itself: four times the longest
-# delay before another node redials.
+# delay before a node redials after a short connection.
 HOME_COPY_CHECK_SECONDS = 2.0
 _TABLES = {"service": ServiceSettings, "raft_settings": RaftSettings}
 # Fields of the settings tables that the node fills in itself, and that operators cannot override.
-_SET_BY_NODE = frozenset({"cluster_id", "data_dir", "version", "node", "founders", "may_create", "peers"})
+_SET_BY_NODE = frozenset(
+    {"cluster_id", "data_dir", "version", "node", "founders", "may_create", "peers", "has_home_timers"}
+)
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,6 +6,7 @@
     begun           marks that the node has run, so it must never start with an empty log again
     lock            locked while the node runs
     trackers.txt    the URLs of all members, for operator commands while this node is down
+    addresses.json  the address book: the known URLs of the nodes in homes, by key
     raft/           the Raft log and snapshots
     signing/        the keys that sign tokens
     ca.pem          the cluster's CA certificate, for clients
@@ -21,6 +22,8 @@ An embedded tracker (one that the daemon runs inside a user's home) also has:
     outside.txt     the URL that the owner advertises or the router has mapped; empty if the router provided none
     external        marks that the node has joined under the URL in `outside.txt`, and stays listed under it
     lan-discovery   marks that the node may use multicast DNS
+    dht-discovery   marks that the node may announce itself in the BitTorrent DHT
+    hints.txt       the tracker URLs that the daemon knows, which the node dials while it has no quorum
     reached         an empty file whose mtime is the time of the last request from a member
     handover.txt    the signature with which the previous tracker has named this one as its successor
     successor.txt   the key fingerprint of the tracker to which this one has handed over
@@ -57,6 +60,7 @@ class DataFolder:
         self.cluster = path / "cluster.json"
         self.has_run_marker = path / "begun"
         self.trackers = path / "trackers.txt"
+        self.address_book_file = path / "addresses.json"
         self.lock = path / "lock"
         self.raft = path / "raft"
         self.invite_only_marker = path / "invite-only"
@@ -67,6 +71,8 @@ class DataFolder:
         self.device = path / "device.txt"
         self.new_device_marker = path / "new-device"
         self.lan_discovery_marker = path / "lan-discovery"
+        self.dht_discovery_marker = path / "dht-discovery"
+        self.hints_file = path / "hints.txt"
         self.handover_file = path / "handover.txt"
         self.successor_file = path / "successor.txt"
         self.ca = path / "ca.pem"
@@ -81,6 +87,17 @@ class DataFolder:
     def member_urls(self) -> list[str]:
         """Return the URLs of the cluster's nodes as last saved, or an empty list. Raises OSError."""
         return self.trackers.read_text(encoding="utf-8").split() if self.trackers.exists() else []
+
+    def address_book(self) -> dict[str, list[str]]:
+        """Return the saved URLs by key fingerprint. They are only hints, so an unreadable file counts as empty."""
+        try:
+            return msgspec.json.decode(self.address_book_file.read_bytes(), type=dict[str, list[str]])
+        except (OSError, msgspec.DecodeError):
+            return {}
+
+    def hints(self) -> list[str]:
+        """Return the URLs in `hints_file`. Raises OSError."""
+        return self.hints_file.read_text(encoding="utf-8").split() if self.hints_file.exists() else []
 
     def handover(self) -> str:
         """Return the previous tracker's signature, or "" if this node has not taken over. Raises OSError."""

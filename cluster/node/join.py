@@ -2,6 +2,7 @@
 
 A join has two steps. First the new node redeems an invite and gets its certificates. Later, `NodeAdmission`
 adds the node to the Raft membership, but only once the node responds at its Raft address with the right key.
+A node in a home may accept no connections, so it is enough that it has dialled any member with that key.
 A mistyped address or a node that never starts therefore leaves nothing in the membership.
 
 `NodeAuthority` signs whatever it is given: its callers must authorize the request first.
@@ -186,19 +187,29 @@ class NodeAuthority:
 
 
 class NodeAdmission:
-    """Adds nodes that have redeemed an invite to the Raft membership. Acts only on the leader."""
+    """Adds nodes that have redeemed an invite to the Raft membership."""
 
     def __init__(self, service: Service, raft_tls: ssl.SSLContext) -> None:
         self._service = service
         self._raft_tls = raft_tls  # The context of outgoing Raft connections.
         self._consensus = service.consensus
+        # The keys of the invited nodes that have dialled since the last round.
+        self._callers: set[str] = set()
+
+    def on_unknown_node(self, fingerprint: str) -> None:
+        """Note that a node in a home has dialled this one, and has been rejected."""
+        invites = self._service.state.invites_in_scope(TrackerGrant).values()
+        if any(
+            invite.grant.used_by and invite.grant.used_by.key_fingerprint == fingerprint for invite in invites
+        ):
+            self._callers.add(fingerprint)
 
     async def run_admission_loop(self) -> None:
         """Poll for nodes to admit until cancelled."""
         while True:
             await sleep_coalesced(RETRY_SECONDS)
             try:
-                if self._consensus.is_leader():
+                if self._consensus.is_leader() or self._callers:
                     await self.admit()
             except (OSError, ProblemError) as error:
                 _log.warning("cannot add invited nodes, will retry: %s", error)
@@ -208,11 +219,18 @@ class NodeAdmission:
         removal.
         """
         machine = self._service.machine
+        callers, self._callers = self._callers, set()
         for invite in list(machine.state.invites_in_scope(TrackerGrant).values()):
             if (used := invite.grant.used_by) is None:
                 continue
             node = NodeInfo(used.node_id, used.raft, used.http, used.key_fingerprint)
-            if not await self._is_listening(node):
+            members = [member.info for member in self._consensus.status().nodes]
+            listed = [member for member in members if member.key_fingerprint == node.key_fingerprint]
+            if listed:
+                node = listed[0]  # An earlier round has added it, and it may have moved since.
+            elif node.key_fingerprint in callers:
+                await self._service.barrier()  # A follower may not know yet that the invite was revoked.
+            elif not self._consensus.is_leader() or not await self._is_listening(node):
                 continue
             if invite.secret_hash not in machine.state.invites_in_scope(TrackerGrant):
                 continue  # The invite was revoked during the connection attempt.

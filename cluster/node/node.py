@@ -33,9 +33,11 @@ from cluster.node.certificates import authority as tls
 from cluster.node.certificates.renewal import CertificateRenewal, renew_if_due
 from cluster.node.config import HostPort, NodeConfig, load_config, raft_settings, service_settings
 from cluster.node.data_folder import ClusterIdentity, DataFolder, load_tracker_owner, migrate
+from cluster.node.dht_discovery import DhtAnnouncer, maintain_discovery_secret
 from cluster.node.errors import ConfigError, NodeConflictError, NodeError, StorageError
 from cluster.node.join import NodeAdmission, NodeAuthority
 from cluster.node.lan_discovery import LanDiscovery
+from cluster.node.links import HomeLinks
 from cluster.node.metrics import FolderMetrics
 from cluster.node.operators import OperatorsCheck
 from cluster.node.process import (
@@ -121,6 +123,7 @@ async def open_node(config: NodeConfig, on_fatal: Callable[[str], None]) -> Asyn
     cluster = ClusterIdentity.load(folder)
     credentials = _Credentials.load(config)
     machine = StateMachine()
+    links = HomeLinks(config, credentials.node.key_fingerprint)
     consensus = open_raft_node(
         raft_settings(
             config,
@@ -134,6 +137,7 @@ async def open_node(config: NodeConfig, on_fatal: Callable[[str], None]) -> Asyn
         listen=(config.raft_listen.host, config.raft_listen.port),
         server_tls=credentials.raft_server,
         client_tls=credentials.raft_client,
+        hooks=links,
     )
     consensus.on_fatal(on_fatal)
     authority = NodeAuthority(
@@ -148,7 +152,10 @@ async def open_node(config: NodeConfig, on_fatal: Callable[[str], None]) -> Asyn
         service_settings(config, cluster.cluster_id),
         authority,
         claim=load_tracker_owner(folder),
+        links=links,
     )
+    admission = NodeAdmission(service, credentials.raft_client)
+    links.consensus, links.service, links.on_unknown_node = consensus, service, admission.on_unknown_node
     service.metrics.registry.register(FolderMetrics(folder))
     # The hub sends each change to the event streams. When a snapshot replaces the state, it closes them, and
     # the new state is excluded from garbage collection. Subscribe before Raft starts to apply entries.
@@ -169,9 +176,9 @@ async def open_node(config: NodeConfig, on_fatal: Callable[[str], None]) -> Asyn
     except ConsensusStartError as error:
         listener.close()
         raise StorageError(str(error)) from error
-    # While this node leads, `admission_task` adds invited nodes to the membership. Only `member_urls_task`
-    # keeps running during the leadership transfer at shutdown. Put new tasks into `background_tasks`.
-    admission_task = asyncio.create_task(NodeAdmission(service, credentials.raft_client).run_admission_loop())
+    # `admission_task` adds invited nodes to the membership. Only `member_urls_task` keeps running during the
+    # leadership transfer at shutdown. Put new tasks into `background_tasks`.
+    admission_task = asyncio.create_task(admission.run_admission_loop())
     member_urls_task = asyncio.create_task(_save_member_urls(folder, consensus))
     background_tasks: list[asyncio.Task[None]] = []
     moves: AddressMonitor | None = None
@@ -190,16 +197,17 @@ async def open_node(config: NodeConfig, on_fatal: Callable[[str], None]) -> Asyn
         # This check registers the data folder's operator, and warns about expiring operator certificates.
         operators = OperatorsCheck(folder, config.node_id, service)
         if is_roaming(config):  # An embedded tracker that follows the IP addresses of its device.
-            moves = AddressMonitor(config, service, authority, renewal)
+            moves = AddressMonitor(config, service, authority, renewal, links)
             await moves.refresh_addresses()
             config = moves.config
             background_tasks.append(asyncio.create_task(moves.monitor_addresses()))
             if folder.lan_discovery_marker.exists():
-                discovery = LanDiscovery(
-                    config, consensus, authority.own_keys, consensus.redirect, lambda: service.addresses
-                )
+                discovery = LanDiscovery(config, consensus, authority.own_keys, lambda: service.addresses)
                 background_tasks.append(asyncio.create_task(discovery.run()))
-        background_tasks += [asyncio.create_task(check.run()) for check in (renewal, operators)]
+            if folder.dht_discovery_marker.exists():
+                background_tasks.append(asyncio.create_task(DhtAnnouncer(folder, service).run()))
+        background_tasks += [asyncio.create_task(check.run()) for check in (renewal, operators, links)]
+        background_tasks.append(asyncio.create_task(maintain_discovery_secret(service)))
         background_tasks.append(asyncio.create_task(_propose_addresses(credentials.node, moves, consensus)))
         site = LimitedSite(runner, listener, credentials.https, service)
         await site.start()

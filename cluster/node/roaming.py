@@ -2,9 +2,9 @@
 
 After a change, this module updates the node's configuration and certificate, and pushes the new URLs to the
 peers, where `TrackerSearch` receives them. The node separately proposes its primary address to the Raft
-membership. Other nodes need no notification, because this node dials them and they recognize its key.
+membership, and `HomeLinks` tells the other nodes.
 
-No peers are notified while a clone of the node is detected.
+Only the team's devices are notified, and none while a clone of the node is detected.
 """
 
 from __future__ import annotations
@@ -26,11 +26,13 @@ from cluster.node.certificates.renewal import CertificateRenewal
 from cluster.node.config import HostPort, NodeConfig, http_address, load_config, render_node_toml
 from cluster.node.errors import ConfigError
 from cluster.node.join import NodeAuthority
+from cluster.node.links import HomeLinks
 from cluster.service.periodic_tasks import sleep_coalesced
 from cluster.service.rate_limits import resolve_quota_owner
 from cluster.service.service import Service
 from state_machine.state.rows import Peer
 from state_machine.state.state import State
+from trimaran.network.monitor import NetworkMonitor
 from trimaran.network.own_addresses import LOOPBACK, local_ip_addresses
 from trimaran.system.durable_files import write_durably
 from trimaran.tasks import cancel_and_wait
@@ -66,6 +68,7 @@ class AddressMonitor:
     _service: Service
     _authority: NodeAuthority
     _renewal: CertificateRenewal
+    _links: HomeLinks
 
     def __post_init__(self) -> None:
         self._saved_contact_ms = 0
@@ -73,10 +76,14 @@ class AddressMonitor:
     async def monitor_addresses(self) -> None:
         """Poll for address changes until cancelled, and restart the notifications after each change."""
         notifier = asyncio.create_task(self._notify_loop())
+        network = NetworkMonitor()
         try:
             while True:
                 await sleep_coalesced(POLL_SECONDS)
-                if await self.refresh_addresses():
+                has_changed = await self.refresh_addresses()
+                if network.poll() or has_changed:
+                    self._links.reconnect()
+                if has_changed:
                     await cancel_and_wait(notifier)
                     notifier = asyncio.create_task(self._notify_loop())
         finally:
@@ -93,7 +100,7 @@ class AddressMonitor:
         nodes = [member.info for member in self._service.consensus.status().nodes]
         others = [http_address(node.http).host for node in nodes if node.node_id != config.node_id]
 
-        def read() -> tuple[list[str], str | None, bool, str]:
+        def read() -> tuple[list[str], str | None, bool, str, list[str]]:
             self._save_last_contact()
             # Addresses with a route to the other nodes come first, so `hosts[0]` is the primary address. The external
             # URL is that of the router's port mapping, and "" or None if there is no mapping.
@@ -103,14 +110,16 @@ class AddressMonitor:
                 folder.external_url(),
                 folder.external_marker.exists(),
                 folder.handover(),
+                folder.hints(),
             )
 
         try:
             # Each call of a thread wakes the process several times, so one call does all file work of a poll.
-            hosts, external_url, is_external, self._authority.handover = await asyncio.to_thread(read)
+            hosts, external_url, is_external, self._authority.handover, hints = await asyncio.to_thread(read)
         except OSError as error:
             _log.warning("cannot read this device's addresses: %s", error)
             return False
+        self._links.set_hints(hints)
         urls = [f"https://{host}:{port}" for host in hosts or [LOOPBACK]]
         # Without a network, keep the last address in the membership, because the address may come back.
         primary_url = urls[0] if hosts else config.http
@@ -167,7 +176,7 @@ class AddressMonitor:
                 if peer.addresses and peer_id not in notified and (is_recent or peer_id not in state.leases)
             ]
             if due and not service.consensus.status().has_clone:
-                batch = fair_sample(state, due)
+                batch = [item for item in fair_sample(state, due) if service.may_locate_trackers(item[0])]
                 # The certificate is being replaced or is temporarily unreadable.
                 with suppress(CertificateError):
                     notified.update(await self._notify(batch))
@@ -205,14 +214,19 @@ class AddressMonitor:
         return (f"https://{LOOPBACK}:{peer_port}", *addresses)
 
 
-def fair_sample(state: State, peers: list[tuple[str, Peer]]) -> list[tuple[str, Peer]]:
-    """Choose the peers of one round. Quota owners take turns, so that fake devices delay only their owner's."""
+def in_turns(state: State, peers: list[tuple[str, Peer]], count_max: int) -> list[tuple[str, Peer]]:
+    """Return the first peers of each quota owner in turn, so that fake devices displace only their owner's."""
     by_owner: defaultdict[str, list[tuple[str, Peer]]] = defaultdict(list)
     owners = {user: resolve_quota_owner(state, user) for user in {peer.user for _, peer in peers}}
-    for peer_id, peer in random.sample(peers, len(peers)):
+    for peer_id, peer in peers:
         by_owner[owners[peer.user]].append((peer_id, peer))
-    in_turns = (item for turn in zip_longest(*by_owner.values()) for item in turn if item is not None)
-    return list(islice(in_turns, CALLS_PER_ROUND_MAX))
+    ordered = (item for turn in zip_longest(*by_owner.values()) for item in turn if item is not None)
+    return list(islice(ordered, count_max))
+
+
+def fair_sample(state: State, peers: list[tuple[str, Peer]]) -> list[tuple[str, Peer]]:
+    """Choose the peers of one round of notifications."""
+    return in_turns(state, random.sample(peers, len(peers)), CALLS_PER_ROUND_MAX)
 
 
 def _at_url(config: NodeConfig, url: str) -> NodeConfig:

@@ -10,6 +10,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from msgspec.structs import replace
+
 from trimaran.structs import FrozenStruct
 from trimaran.version import __version__
 
@@ -95,6 +97,16 @@ class ServiceSettings(FrozenStruct):
     watch_unsent_bytes_max: int = 128 << 20  # total send buffers; above this, the slowest watches are closed
     watch_history_changes_max: int = 100_000  # changes retained for watches that lag or reconnect
     watch_history_bytes_max: int = 64 << 20  # memory for the retained changes
+
+    def with_home_timers(self) -> ServiceSettings:
+        """Return these settings with deadlines that suit `RaftSettings.with_home_timers`."""
+        return replace(
+            self,
+            read_seconds=max(self.read_seconds, 5.0),
+            heartbeat_quorum_seconds=max(self.heartbeat_quorum_seconds, 10.0),
+            # Each renewal is a write, and these writes are a large part of an idle link's traffic.
+            renew_seconds=max(self.renew_seconds, self.lease_seconds / 2),
+        )
 
     def __post_init__(self) -> None:
         for name in _POSITIVE_SETTINGS:

@@ -15,16 +15,29 @@ class NodeView(FrozenStruct):
     """One member of the cluster, as the responding node sees it."""
 
     id: str
-    address: str  # The node's HTTP URL.
+    # The node's HTTP URL. A node in a home may share it with others, and `addresses` has more. Like `raft`, it is
+    # empty if it is the public address of a home, and the caller is outside the team.
+    address: str
     raft: str  # The node's Raft address.
     role: Literal["leader", "follower", "candidate", "learner", "removed"]
-    reachable: bool
+    reachable: bool  # Whether it is connected to the responding node or, if it is in a home, to one that is.
     applied: int  # The index of the last applied Raft entry.
     committed: int  # The index of the last committed Raft entry.
     key_fingerprint: str = ""  # Lets peers recognize the node after its address has changed.
     # A slow disk takes seconds for a write. A stalled disk hangs or is much slower than a majority's, and its
     # node counts as failed.
     disk: Literal["ok", "slow", "stalled"] = "ok"
+    # For a node in a home: its known URLs, the current ones first. Null if the caller is outside the team.
+    addresses: list[str] | None = []
+    # For a node in a home: as in the status of that node. Empty if it is unknown or withheld.
+    machine: str = ""
+    # For a node in a home: the ids of the nodes that it is connected to, as far as they are known.
+    neighbours: list[str] = []
+
+    @property
+    def urls(self) -> list[str]:
+        """All URLs at which the node may answer. Another node may answer there instead."""
+        return [url for url in dict.fromkeys([*(self.addresses or ()), self.address]) if url]
 
 
 class StatusResponse(ApiResponse):
@@ -47,15 +60,30 @@ class StatusResponse(ApiResponse):
     addresses: list[str] = []  # The node's current URLs, if it tracks the network addresses of its device.
     handover: str = ""  # If this node has taken over from another, the result of that node's `HandOver`.
     machine: str = ""  # An id that is equal for all nodes of this cluster on the same machine.
+    discovery_key: str = ""  # With this key, the calling device finds the nodes in homes in the DHT.
 
 
 @Route("GET", "/v1/status", Access.OPEN)
 class Status(Operation[StatusResponse]):
-    """Show the cluster as this node sees it."""
+    """Show the cluster as this node sees it.
+
+    Only operators and the team's devices learn where the other nodes in homes are.
+    """
 
     linearizable: Annotated[
         bool, Meta(description="Respond with 503 unless a read barrier confirms the quorum")
     ] = False
+
+
+class TeamDeviceResponse(ApiResponse):
+    is_in_team: bool
+
+
+@Route("GET", "/v1/team-devices/{id}", allows_keys=True)
+class CheckTeamDevice(Operation[TeamDeviceResponse]):
+    """Check whether the device with this peer id may learn where the nodes in homes are."""
+
+    id: str
 
 
 @Route("GET", "/v1/cluster/nodes", Access.OPERATOR, needs_quorum=False)
@@ -128,6 +156,16 @@ class UseCa(Operation[Done]):
     revoked too, unless the rotation is `planned`.
     """
 
+    key_pem: Annotated[str, Meta(max_length=65_536)]
+    publish: bool
+    planned: bool = False
+
+
+@Route("PUT", "/v1/cluster/nodes/{id}/ca", Access.OPERATOR, retry="safe", body_bytes_max=128 << 10)
+class PassOnCa(Operation[Done]):
+    """Have another node use the new CA, by way of its Raft connection. This reaches a node that has no open port."""
+
+    id: str
     key_pem: Annotated[str, Meta(max_length=65_536)]
     publish: bool
     planned: bool = False

@@ -12,7 +12,7 @@ from state_machine.commands import SyncReportResponse as SyncReportResponse
 from state_machine.schema.fields import FileName, OptionalVersion, PeerId
 from state_machine.schema.operations import ApiResponse, Operation, Page, Route
 from state_machine.schema.views import AssignmentView, ReplicaView, ShareAtRisk, TrackerOfferView, WeakVersion
-from trimaran.reports import CopyCount, Holder, Rollout
+from trimaran.reports import CopyCount, Holder, Rollout, TrackerCandidate
 
 
 class CopiesResponse(Page):
@@ -69,6 +69,8 @@ class RiskResponse(ReplicasResponse):
     weak: int = 0
     weakest: WeakVersion | None = None
     lost: int = 0
+    # While the trackers are in homes and fewer than three: some devices that could run one, those of admins first.
+    tracker_candidates: list[TrackerCandidate] = []
 
 
 @Route("GET", "/v1/groups/{group}/copies", role="member", allows_keys=True)

@@ -51,6 +51,23 @@ async def use_ca(service: Service, request: Request, args: t.UseCa) -> t.Done:
     """
     with _rotation(service) as rotation:
         await rotation.use_ca(args.key_pem, publish=args.publish)
+    return await _finish(service, args)
+
+
+@handler
+async def pass_on_ca(service: Service, request: Request, args: t.PassOnCa) -> t.Done:
+    """Like `use_ca`, for a node to which this one is connected."""
+    nodes = [node.info for node in service.consensus.status().nodes if node.info.node_id == args.id]
+    if not nodes:
+        raise ProblemError(kinds.NOT_FOUND, f"The cluster has no node {args.id!r}.", field="id")
+    try:
+        await service.links.pass_on_ca(nodes[0], args.key_pem, publish=args.publish)
+    except ConnectionError as error:
+        raise ProblemError(kinds.UNAVAILABLE, f"The new CA was not passed on: {error}.") from None
+    return await _finish(service, args)
+
+
+async def _finish(service: Service, args: t.UseCa | t.PassOnCa) -> t.Done:
     if args.publish:
         await service.write_idempotent(
             RevokeAllInvites(service.token_expiry_ms(), tuple(sorted(service.members())), args.planned)

@@ -11,25 +11,97 @@ import hashlib
 from collections.abc import Awaitable
 
 from aiohttp import web
+from msgspec.structs import replace
 
 from cluster.api import problems as kinds
 from cluster.api import types as t
+from cluster.api.certificates import NODE_URI, OPERATOR_URI
+from cluster.api.discovery_keys import discovery_key
+from cluster.api.logins import LoginClaims
 from cluster.api.snapshot_file import SnapshotDescription, encode
-from cluster.consensus import MembershipError, MembershipUnknownError
+from cluster.consensus import MembershipError, MembershipUnknownError, NodeInfo, NodeStatus
 from cluster.http.admin.operators import revoke_node_operators
 from cluster.http.handlers import handler
+from cluster.service.auth.logins import presented_login, with_user
 from cluster.service.problems import ProblemError
 from cluster.service.request import Request
 from cluster.service.service import Service
+from state_machine.rules.operators import is_active_operator
+from state_machine.state.rows import DISCOVERY_SECRET
 from trimaran.hints import command_line
+from trimaran.network.addresses import is_local_url
 
 
-def _device_id_in_cluster(service: Service) -> str:
+def _id_in_cluster(service: Service, machine_id: str) -> str:
     """Return a machine id that is specific to this cluster.
 
     The status is public, so the id must not let anyone recognize the same machine in another cluster.
     """
-    return hashlib.sha256(f"{service.settings.cluster_id} {service.device_id}".encode()).hexdigest()[:32]
+    return hashlib.sha256(f"{service.settings.cluster_id} {machine_id}".encode()).hexdigest()[:32]
+
+
+def _is_in_home(service: Service, node: NodeInfo) -> bool:
+    return node.node_id in service.state.tracker_devices or bool(service.links.urls_of(node))
+
+
+def _team_device(service: Service, request: Request) -> LoginClaims | None:
+    """Return the login that the caller of an open route presents, if that is one of the team's devices."""
+    try:
+        login = with_user(service.state, presented_login(request.http_request))
+    except ProblemError:
+        return None
+    return login if service.is_logged_in(login) and service.may_locate_trackers(login.peer_id) else None
+
+
+def _is_operator_or_node(service: Service, request: Request) -> bool:
+    connection = request.http_request.get_extra_info("ssl_object")
+    if operator := service.authority.identify_client(connection, OPERATOR_URI):
+        return is_active_operator(service.state, operator.key)
+    caller = service.authority.identify_client(connection, NODE_URI)
+    return caller is not None and any(
+        node.info.key_fingerprint == caller.key for node in service.consensus.status().nodes
+    )
+
+
+def _node_view(service: Service, node: NodeStatus, *, may_locate: bool) -> t.NodeView:
+    """Describe a node. Without `may_locate`, the view does not tell where another node's home or laptop is."""
+    info, state = node.info, service.state
+    view = t.NodeView(
+        id=info.node_id,
+        address=info.http,
+        raft=info.raft,
+        role=node.role.value,
+        reachable=node.reachable,
+        applied=node.applied,
+        committed=node.committed,
+        key_fingerprint=info.key_fingerprint,
+        disk=node.disk.value,
+    )
+    if not _is_in_home(service, info):
+        return view
+    keys = service.links.neighbours_of(info)
+    neighbours = [
+        other.info.node_id for other in service.consensus.status().nodes if other.info.key_fingerprint in keys
+    ]
+    is_reachable = node.reachable or bool(set(neighbours) - {service.consensus.node_id})
+    view = replace(view, reachable=is_reachable, neighbours=neighbours)
+    if may_locate:
+        device = state.tracker_devices.get(info.node_id)
+        peer = state.peers.get(device.peer_id) if device is not None else None
+        machine = _id_in_cluster(service, peer.machine) if peer is not None and peer.machine else ""
+        return replace(view, addresses=service.links.urls_of(info), machine=machine)
+    if info.node_id == service.consensus.node_id:
+        return replace(view, addresses=service.addresses)  # The caller has found this node already.
+    if is_local_url(info.http):
+        return replace(view, addresses=None)
+    return replace(view, address="", raft="", addresses=None)
+
+
+def _discovery_key(service: Service, login: LoginClaims | None) -> str:
+    row = service.state.discovery_secrets.get(DISCOVERY_SECRET)
+    if row is None or login is None or login.access_key_hash:
+        return ""
+    return discovery_key(row.secret, login.peer_id, login.key)
 
 
 @handler
@@ -40,25 +112,15 @@ async def status(service: Service, request: Request, args: t.Status | t.ListNode
     consensus = service.consensus.status()
     reason = service.unready_reason() or ""
     digest = service.machine.comparison.latest
+    has_homes = any(_is_in_home(service, node.info) for node in consensus.nodes)
+    login = _team_device(service, request) if has_homes else None
+    may_locate = has_homes and (login is not None or _is_operator_or_node(service, request))
     return t.StatusResponse(
         cluster_id=service.settings.cluster_id,
         quorum=consensus.quorum,
         ready=not reason,
         reason=reason,
-        nodes=[
-            t.NodeView(
-                id=node.info.node_id,
-                address=node.info.http,
-                raft=node.info.raft,
-                role=node.role.value,
-                reachable=node.reachable,
-                applied=node.applied,
-                committed=node.committed,
-                key_fingerprint=node.info.key_fingerprint,
-                disk=node.disk.value,
-            )
-            for node in consensus.nodes
-        ],
+        nodes=[_node_view(service, node, may_locate=may_locate) for node in consensus.nodes],
         version=service.settings.version,
         cluster_version=service.machine.cluster_version,
         has_clone=consensus.has_clone,
@@ -69,7 +131,18 @@ async def status(service: Service, request: Request, args: t.Status | t.ListNode
         names=service.authority.names,
         addresses=service.addresses,
         handover=service.authority.handover,
-        machine=_device_id_in_cluster(service),
+        machine=_id_in_cluster(service, service.device_id),
+        discovery_key=_discovery_key(service, login),
+    )
+
+
+@handler
+async def check_team_device(
+    service: Service, request: Request, args: t.CheckTeamDevice
+) -> t.TeamDeviceResponse:
+    # A caller outside the team learns nothing about the other device.
+    return t.TeamDeviceResponse(
+        is_in_team=all(map(service.may_locate_trackers, (request.login.peer_id, args.id)))
     )
 
 

@@ -51,6 +51,11 @@ async def show_risk(service: Service, request: Request, args: t.ShowRisk) -> t.R
     risk = redundancy.RiskAssessment(service.state.groups[args.group].replicated_since_ms)
     async for copy_counter, name, history in file_histories(service, args.group, request):
         risk.add(copy_counter, name, history)
+    candidates = []
+    if service.state.is_trusted_member(args.group, request.user):  # The others cannot offer a tracker.
+        candidates = redundancy.tracker_candidates(
+            service.state, service.copy_counter(args.group), args.group, service.members()
+        )
     return t.RiskResponse(
         **asdict(replicas),
         files=risk.files,
@@ -60,6 +65,7 @@ async def show_risk(service: Service, request: Request, args: t.ShowRisk) -> t.R
         weak=risk.weak,
         weakest=risk.weakest,
         lost=risk.lost,
+        tracker_candidates=candidates,
     )
 
 

@@ -21,7 +21,7 @@ from typing import Any, TypeAlias
 
 from cluster.api.certificates import CertificateError, key_fingerprint, load_certificate, parse_certificate
 from cluster.api.snapshot_file import SnapshotDescription
-from cluster.client.client import TrackerClient
+from cluster.client.client import FoundNode, TrackerClient
 from cluster.consensus import ConsensusStartError, NodeInfo
 from cluster.node.certificates.authority import ClusterAuthority, load_cluster_authority
 from cluster.node.config import NodeConfig, load_config, parse_config, service_settings
@@ -220,10 +220,18 @@ async def _check_quorum_is_lost(config: NodeConfig, old: SavedState) -> None:
 
 async def _reachable_nodes(config: NodeConfig, cluster_id: str, others: Sequence[NodeInfo]) -> list[str]:
     """Return the ids of the nodes in `others` that respond as members of this cluster."""
+    book, hints = config.folder.address_book(), config.folder.hints()
     async with TrackerClient([node.http for node in others], ca=config.folder.ca) as client:
-        statuses = await asyncio.gather(*(client.probe(node.http, RESPONSE_SECONDS_MAX) for node in others))
+        searches = [
+            client.find_node(
+                cluster_id,
+                node.node_id,
+                [node.http, *book.get(node.key_fingerprint, ()), *hints],
+                RESPONSE_SECONDS_MAX,
+            )
+            for node in others
+        ]
+        results = await asyncio.gather(*searches, return_exceptions=True)
     return [
-        node.node_id
-        for node, status in zip(others, statuses, strict=True)
-        if status and (status.cluster_id, status.node) == (cluster_id, node.node_id)
+        node.node_id for node, result in zip(others, results, strict=True) if isinstance(result, FoundNode)
     ]

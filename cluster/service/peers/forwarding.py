@@ -23,6 +23,7 @@ from cluster.api import types as t
 from cluster.api.signatures import signer_of
 from cluster.consensus import Consensus, NodeInfo
 from cluster.service.authority import Authority
+from cluster.service.links import Links
 from trimaran.network.addresses import host_and_port
 from trimaran.network.dialing import closed_on_error, open_directly, race, receive_exactly
 from trimaran.network.resolver import CachingResolver
@@ -38,13 +39,22 @@ class Forwarding:
 
     _consensus: Consensus
     _authority: Authority
+    _links: Links
 
     def __post_init__(self) -> None:
         self._resolve = CachingResolver()
 
+    @property
+    def node_id(self) -> str:
+        return self._consensus.node_id
+
     async def find(self, key: str, client: t.SocketAddress) -> socket.socket:
         """Return a connection on which the node that has `key` expects the bytes of `client`."""
-        queries = [partial(self._ask, node, key) for node in self._other_nodes()]
+        queries = [
+            partial(self._ask, node, url, key)
+            for node in self._other_nodes()
+            for url in dict.fromkeys([node.http, *self._links.urls_of(node)])
+        ]
         if not queries:
             raise ConnectionRefusedError("there is no other node")
         opened, challenge = await race(queries, 0, lambda answer: answer[0].close())
@@ -75,8 +85,8 @@ class Forwarding:
             if node.info.node_id != self._consensus.node_id
         ]
 
-    async def _ask(self, node: NodeInfo, key: str) -> tuple[socket.socket, str]:
-        with closed_on_error(await open_directly(*host_and_port(node.http), self._resolve)) as opened:
+    async def _ask(self, node: NodeInfo, url: str, key: str) -> tuple[socket.socket, str]:
+        with closed_on_error(await open_directly(*host_and_port(url), self._resolve)) as opened:
             await asyncio.get_running_loop().sock_sendall(opened, f"TRIMARAN-FIND {key}\n".encode())
             return opened, _challenge(await receive_exactly(opened, _NONCE_BYTES), key, node.node_id)
 

@@ -162,7 +162,9 @@ class Relay:
             circuit.cancel()
 
     def heartbeat(self, peer: WaitingPeer) -> t.RelayMessage:
-        return t.RelayMessage(is_over_quota=not self._users[peer.user].has_quota())
+        return t.RelayMessage(
+            is_over_quota=not self._users[peer.user].has_quota(), node=self._forwarding.node_id
+        )
 
     def disconnect_ineligible(self) -> None:
         """Disconnect the peers that have lost their permission. Call this several times per second."""
@@ -233,13 +235,13 @@ class Relay:
 
     async def _route(self, connection: socket.socket, address: str) -> bool:
         """Do the work of `receive`. Raises OSError if the connection must be closed."""
-        greeting = await _peek_greeting(connection)
+        greeting = await peek_greeting(connection)
         if query := QUERY.fullmatch(greeting):
             connection.recv(len(greeting))
             if not self._has(key := query[1].decode()):
                 raise ConnectionRefusedError("this node does not have the peer or ticket")
             client = await self._forwarding.accept(connection, key)
-            greeting = await _peek_greeting(connection)
+            greeting = await peek_greeting(connection)
             # A connection is forwarded only once, so that it cannot loop.
             if _key_in(greeting) != key or not self._has(key):
                 raise ConnectionRefusedError("the peer or ticket is gone")
@@ -348,7 +350,7 @@ def _key_in(greeting: bytes) -> str:
     return found[1].decode() if found else ""
 
 
-async def _peek_greeting(connection: socket.socket) -> bytes:
+async def peek_greeting(connection: socket.socket) -> bytes:
     """Return the first TLS record or line, without consuming it from the socket. Raises OSError.
 
     Returns b"" if the socket is closed. The caller must set a timeout.

@@ -12,7 +12,7 @@ import pytest
 from aiohttp import web
 
 from cluster.api import certificates
-from cluster.client.address_updates import call_daemon, fetch_node_status
+from cluster.client.address_updates import call_daemon, fetch_node_statuses
 from peer.send_links.keys import SendLinkKeys
 
 
@@ -61,7 +61,7 @@ async def test_a_peers_host_names_are_not_resolved_in_the_default_thread_pool(
 
     monkeypatch.setattr(socket, "getaddrinfo", look_up)
     assert (
-        await fetch_node_status(["https://silent.example"], tmp_path / "ca", ["key"], lambda *_: False)
-        is None
+        await fetch_node_statuses(["https://silent.example"], tmp_path / "ca", ["key"], lambda *_: False)
+        == []
     )
     assert threads and not any(name.startswith("default") for name in threads)

@@ -14,6 +14,7 @@ import pytest
 
 from cluster.api import certificates, signatures
 from cluster.consensus import NodeInfo
+from cluster.service.links import Links
 from cluster.service.peers import relay as relay_module
 from cluster.service.peers.forwarding import Forwarding
 from cluster.service.peers.relay import RENDEZVOUS_BYTES_MAX, UNSENT_TICKETS_MAX, Relay, WaitingPeer
@@ -35,7 +36,7 @@ async def running(folder: Path, **changes: Any) -> AsyncIterator[tuple[Relay, Co
         "n2", "", "https://127.0.0.1:1", certificates.key_fingerprint(OTHER_NODES_KEY.public_key())
     )
     consensus = Mock(node_id="n1", status=lambda: Mock(nodes=[Mock(info=other_node)]))
-    relay = Relay(settings, Forwarding(consensus, Mock()))
+    relay = Relay(settings, Forwarding(consensus, Mock(), Links()))
     listener = socket.create_server(("127.0.0.1", 0))
     listener.setblocking(False)
     loop = asyncio.get_running_loop()
