@@ -61,6 +61,7 @@ class Timings(FrozenStruct):
     shutdown_report_seconds: float = 2.0  # How long a stopping daemon waits to report faulty peers.
     tracker_check_seconds: float = 1.0  # Between checks of expiring tokens and of the trackers' health.
     tracker_probe_seconds: float = 3.0  # A command then works offline. It must outlast an election.
+    admission_seconds: float = 120.0  # An offered tracker that the others do not admit is then deleted.
     notice_seconds: float = 5.0  # Between the checks for anything that needs a desktop notification.
     stuck_seconds: float = 600.0  # A folder that cannot sync for this long causes a notification.
     watchdog_seconds: float = 5.0  # Between the samples that find stalled tasks.
@@ -87,6 +88,7 @@ class PeerSettings(FrozenStruct):
     compress: Compress = "auto"
     map_port: bool = False  # Whether to ask the router for a port mapping.
     lan_discovery: bool = True
+    dht_discovery: bool = True
     public_links: PublicLinkAddress = PublicLinkAddress()
     downloads_max: int = 8  # The download slots that commands, sync and replicas each have.
     timings: Timings = field(default_factory=lambda: DEFAULT_TIMINGS)
@@ -123,6 +125,7 @@ def peer_settings(options: HomeOptions) -> PeerSettings:
         compress=values["compress"],
         map_port=values["map_port"],
         lan_discovery=values["lan_discovery"],
+        dht_discovery=values["dht_discovery"],
         public_links=PublicLinkAddress(
             listen=values["link_listen"],
             url=next(iter(values["link_url"]), ""),

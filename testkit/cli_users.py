@@ -18,7 +18,7 @@ import orjson
 
 from testkit.forked_cli import fork_or_spawn, run_captured
 from testkit.network_namespaces import LOOPBACK, Host
-from testkit.processes import Process, wait_until
+from testkit.processes import NO_DISCOVERY, Process, wait_until
 
 ROOT = Path(__file__).parents[1]
 # Every daemon creates these files.
@@ -59,8 +59,7 @@ class Person:
     @property
     def environment(self) -> dict[str, str]:
         clean = {name: value for name, value in os.environ.items() if not name.startswith("TRIMARAN_")}
-        # Multicast would leave this machine.
-        defaults = {"PYTHONPATH": "" if self.python else str(ROOT), "TRIMARAN_LAN_DISCOVERY": "false"}
+        defaults = {"PYTHONPATH": "" if self.python else str(ROOT), **NO_DISCOVERY}
         return clean | defaults | self.variables | {"TRIMARAN_HOME": str(self.home)}
 
     def start(self, *words: str) -> Process:

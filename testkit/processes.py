@@ -19,6 +19,9 @@ from trimaran.home import BACKGROUND_LOG, RESUME, lock_holder
 ROOT = Path(__file__).parents[1]
 TICKS = os.sysconf("SC_CLK_TCK")
 
+# Multicast and DHT queries would leave this machine.
+NO_DISCOVERY = {"TRIMARAN_LAN_DISCOVERY": "false", "TRIMARAN_DHT_DISCOVERY": "false"}
+
 
 class Process:
     """A subprocess in its own session and process group, whose output is appended to the file `log`.

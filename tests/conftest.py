@@ -17,7 +17,7 @@ from hypothesis import HealthCheck, settings
 from testkit.forked_cli import fork_or_spawn
 from testkit.network.internet import Internet
 from testkit.network_namespaces import Unavailable
-from testkit.processes import Process, kill_daemons_below
+from testkit.processes import NO_DISCOVERY, Process, kill_daemons_below
 
 if TYPE_CHECKING:
     from testkit.peers.devices import Devices
@@ -28,8 +28,8 @@ settings.load_profile("no-deadline")
 
 # No test needs a public CA, and loading them is a tenth of the start of each process that imports aiohttp.
 os.environ["SSL_CERT_FILE"] = os.devnull
-# Multicast would leave this machine. The tests in network namespaces turn it on.
-os.environ["TRIMARAN_LAN_DISCOVERY"] = "false"
+# The tests in network namespaces turn discovery on.
+os.environ.update(NO_DISCOVERY)
 # The daemons of tests must not notify the developer's desktop.
 os.environ.pop("DBUS_SESSION_BUS_ADDRESS", None)
 os.environ.pop("INVOCATION_ID", None)

@@ -98,7 +98,7 @@ NEW_KEY = "Ask an admin of the group for a new key, and put it into TRIMARAN_KEY
 
 
 LAPTOP_TRACKER_ADVICE = (
-    f"Sync pauses while this device is off. To avoid that, run `{command_line('invite create', tracker=True)}`, and "
-    f"then `{command_line('cluster take-over')}` on a device that stays on. Within one network, trackers on three "
-    f"laptops work too, with `{command_line('cluster offer', 'GROUP')}`."
+    f"Sync pauses while this device is off or away. To avoid that, run `{command_line('cluster offer', 'GROUP')}` on two "
+    f"more devices, so that any two of the three are enough. Or run `{command_line('invite create', tracker=True)}`, and "
+    f"then `{command_line('cluster take-over')}` on a device that stays on."
 )

@@ -55,9 +55,16 @@ SETTINGS: Final = {
     "ca": Setting(absolute_path, "", "The cluster's CA certificate, if not the home's own copy."),
     "listen": Setting(parse_address, "", "HOST:PORT on which the daemon accepts other peers."),
     "advertise": Setting(parse_url_setting, "", "URLs at which other peers reach this device."),
-    "map_port": Setting(parse_boolean, "false", "Ask the router to forward ports (NAT-PMP or UPnP)."),
+    "map_port": Setting(
+        parse_boolean,
+        "false",
+        "Ask the router to forward ports (NAT-PMP or UPnP). A tracker then uses dht_discovery.",
+    ),
     "lan_discovery": Setting(
         parse_boolean, "true", "Find the cluster's trackers in the local network (mDNS)."
+    ),
+    "dht_discovery": Setting(
+        parse_boolean, "true", "Find a tracker whose public address has changed in the BitTorrent DHT."
     ),
     "base_port": Setting(parse_port, "0", "The port of a tracker that start or join creates; 0 picks one."),
     "limit_upload": Setting(parse_rate, "0", "Upload limit per second, like 20M; 0 is unlimited."),

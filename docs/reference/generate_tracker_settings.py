@@ -21,7 +21,7 @@ TABLES = (
         "raft_settings",
         "cluster/raft/settings.py",
         "RaftSettings",
-        "Raft timing and storage. Use the same values on all nodes.",
+        "Raft timing and storage. Use the same values on all nodes. A cluster with a tracker in a home has [its own timers](network.md#timers).",
     ),
 )
 HEAD = """# Tracker settings
@@ -46,7 +46,9 @@ The remaining settings rarely need changing. Put them under `[service]` or `[raf
 `TRIMARAN_SERVICE_LEASE_SECONDS=60`.
 """
 # The node sets these fields itself, so they are not documented.
-MANAGED = frozenset({"cluster_id", "data_dir", "version", "node", "founders", "may_create", "peers"})
+MANAGED = frozenset(
+    {"cluster_id", "data_dir", "version", "node", "founders", "may_create", "peers", "has_home_timers"}
+)
 
 
 def page() -> str:

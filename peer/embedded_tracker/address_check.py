@@ -1,7 +1,7 @@
 """Finds the address at which a cluster can reach the tracker that this device is about to create.
 
-The device listens on the new tracker's two ports, and asks the inviting node to connect to them. That changes nothing
-in the cluster, and does not use up the invite.
+The device listens on the new tracker's port, and asks the inviting node to connect to it. That changes nothing in the
+cluster, and does not use up the invite. An inviter before release 1.2 also needs the Raft port.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from cluster.node.local_cluster import RAFT_PORT_OFFSET
 from peer.embedded_tracker.node import NodeAddress, advertised_url, choose_port, external_url
 from peer.router.port_mapping import PortMapping
 from peer.settings import peer_addresses
+from state_machine.cluster_version import CLUSTER_VERSION_1_2
 from trimaran.errors import UnavailableError
 from trimaran.hints import command_line
 from trimaran.network.addresses import host_and_port, is_loopback, is_private, join_host_port
@@ -30,9 +31,10 @@ class _Candidate(NamedTuple):
     url: str
     is_external: bool  # The address is advertised or a router's, rather than that of an interface.
 
-    def addresses(self, raft_port: int) -> list[str]:
+    def addresses(self, ports: Sequence[int]) -> list[str]:
+        """Return the external address of each local port. A router may have changed only the first."""
         host, http_port = host_and_port(self.url)
-        return [join_host_port(host, http_port), join_host_port(host, raft_port)]
+        return [join_host_port(host, port) for port in (http_port, *ports[1:])]
 
 
 async def find_reachable_address(
@@ -44,18 +46,19 @@ async def find_reachable_address(
     and `TrackerError` or `ConflictError` if the test cannot be made.
     """
     entries, port = options.entries(), choose_port(options, port)
-    raft_port = port + RAFT_PORT_OFFSET
+    needs_raft_port = (await inviter.status()).cluster_version < CLUSTER_VERSION_1_2
+    ports = [port, port + RAFT_PORT_OFFSET] if needs_raft_port else [port]
     inviter_host, _ = host_and_port(inviter.trackers[0])
     local_hosts = await asyncio.to_thread(local_ip_addresses, [inviter_host])
     candidates = [_Candidate(f"https://{next(iter(local_hosts), LOOPBACK)}:{port}", is_external=False)]
-    mappings = [PortMapping(port), PortMapping(raft_port)] if entries["map_port"].parse() else []
+    mappings = [PortMapping(port) for port in ports] if entries["map_port"].parse() else []
     try:
         await asyncio.gather(*(mapping.renew() for mapping in mappings))
         advertised = advertised_url(peer_addresses(entries["advertise"].value), port)
         if url := external_url(advertised, mappings[0].address if mappings else ""):
             candidates.insert(0, _Candidate(url, is_external=True))
-        addresses = [address for candidate in candidates for address in candidate.addresses(raft_port)]
-        async with _answering([port, raft_port]) as nonce:
+        addresses = [address for candidate in candidates for address in candidate.addresses(ports)]
+        async with _answering(ports) as nonce:
             reached = await _ask_to_connect(inviter, secret, addresses, nonce)
         if reached is None:
             # A private inviter is in this network, whose router may have no hairpin NAT.
@@ -63,13 +66,11 @@ async def find_reachable_address(
             working = candidates[-1:] if is_nearby else candidates
         else:
             working = [
-                candidate for candidate in candidates if reached.issuperset(candidate.addresses(raft_port))
+                candidate for candidate in candidates if reached.issuperset(candidate.addresses(ports))
             ]
         if not working:
-            failed = [
-                address for address in candidates[0].addresses(raft_port) if address not in (reached or ())
-            ]
-            raise _unreachable_error(candidates[0], failed, port, mappings)
+            failed = [address for address in candidates[0].addresses(ports) if address not in (reached or ())]
+            raise _unreachable_error(candidates[0], failed, ports, mappings)
     except BaseException:
         await asyncio.gather(*(mapping.close() for mapping in mappings))
         raise
@@ -105,18 +106,20 @@ async def _ask_to_connect(
 
 
 def _unreachable_error(
-    best: _Candidate, failed: list[str], port: int, mappings: list[PortMapping]
+    best: _Candidate, failed: list[str], ports: Sequence[int], mappings: list[PortMapping]
 ) -> UnavailableError:
-    ports = f"the ports {port} and {port + RAFT_PORT_OFFSET}"
+    named = f"port {' and port '.join(map(str, ports))}"
     if best.is_external or not is_private(host_and_port(best.url)[0]):
-        remedy = f"Open {ports} in the firewall, and forward them to this device if it is behind a router."
+        remedy = f"Open {named} in the firewall, and in the router if this device is behind one."
     else:
         remedy = (
-            f"That address is private. If the old tracker is in this network, open {ports} in the firewall. "
-            f"Otherwise forward them, and name the public address or host name with `{command_line('config', 'advertise', 'HOST:7300')}`."
+            f"That address is private. If the old tracker is in this network, open {named} in the firewall. "
+            f"Otherwise forward that in the router, and name the public address or host name with `{command_line('config', 'advertise', 'HOST:7300')}`."
         )
         if not mappings:
-            remedy = f"{remedy} Or let the router forward them, with `{command_line('config', 'map_port', 'true')}`."
+            remedy = (
+                f"{remedy} Or let the router do that, with `{command_line('config', 'map_port', 'true')}`."
+            )
     router_problems = dict.fromkeys(mapping.report for mapping in mappings if not mapping.address)
     return UnavailableError(
         f"The old tracker cannot connect to this device at {' or '.join(failed)}. Nothing was changed, and the invite is still valid.",

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from itertools import chain
 from pathlib import Path
 from typing import Final, TextIO
 
@@ -46,9 +47,16 @@ async def disable_if_running_elsewhere(home: Path) -> None:
             locks.lock(lock.fileno(), waits=False)
         except BlockingIOError:
             return
-        asked = {config.http, *await asyncio.to_thread(config.folder.member_urls)}
+        book = await asyncio.to_thread(config.folder.address_book)
+        asked = {config.http, *await asyncio.to_thread(config.folder.member_urls), *chain(*book.values())}
         answers = await _ask(config, asked)
-        listed = {node.address for status in answers for node in status.nodes if node.id == config.node_id}
+        listed = {
+            url
+            for status in answers
+            for node in status.nodes
+            if node.id == config.node_id
+            for url in node.urls
+        }
         answers += await _ask(config, listed - asked)
         if any(status.node == config.node_id for status in answers):
             await asyncio.to_thread(_set_aside, home)

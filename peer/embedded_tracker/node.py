@@ -4,7 +4,7 @@
 it to an existing cluster. The daemon runs the node in a child process, and restarts it if it exits.
 
 The daemon and the node communicate through files in the node's data folder (`DataFolder`): the daemon writes `owner`,
-`external_url_file` and `device`, and the node touches `last_contact_file` when a member contacts it.
+`external_url_file`, `hints_file` and `device`, and the node touches `last_contact_file` when a member contacts it.
 """
 
 from __future__ import annotations
@@ -12,10 +12,12 @@ from __future__ import annotations
 import asyncio
 import errno
 import re
+import shutil
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager, nullcontext, suppress
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
@@ -46,7 +48,7 @@ from trimaran.network.addresses import host_and_port, is_ip_address, is_loopback
 from trimaran.network.own_addresses import LOOPBACK, local_ip_addresses
 from trimaran.network.ports import free_port
 from trimaran.settings import HomeOptions
-from trimaran.system.durable_files import write_durably
+from trimaran.system.durable_files import sync_folder, write_durably
 from trimaran.system.ownership import make_private_folder, reject_foreign_owner
 from trimaran.tasks import cancel_and_wait
 
@@ -54,6 +56,9 @@ FIRST_PORT = 7000
 FOLDER_NOTE = "tracker-folder"  # A file in the home that contains the path of a node's data folder.
 ORPHAN_SECONDS_MAX = 10.0  # How long to wait for the tracker of a killed daemon to release its lock.
 HANDOVER_CHECK_SECONDS = 5.0
+MAPPING_RENEW_SECONDS = (
+    30.0  # Only a renewal reveals a new public address, for which all members may be waiting.
+)
 SILENCE = timedelta(minutes=2)  # An online peer contacts its tracker several times a minute.
 
 
@@ -110,15 +115,32 @@ async def join_as_tracker(
     assert options.ca_file is not None, "the link's pin was compared with it"
     await join_cluster(
         config,
-        inviter=link.tracker,
+        inviters=[link.tracker, *link.other_trackers],
         ca_pem=options.ca_file.read_text(),
         secret=link.secret,
         user=user,
         login=login,
         is_external=bool(address.external_url),
     )
+    write_hints(config.folder, [link.tracker, *link.other_trackers])
     record_data_folder(options.home_folder, config.data_dir)
     return options.with_trackers(*options.tracker_urls, tracker_loopback_url(config))
+
+
+def write_hints(folder: DataFolder, urls: Sequence[str]) -> None:
+    """Tell a node at which URLs it may find the others. Blocks. Raises `OSError`."""
+    write_durably(folder.hints_file, "\n".join(urls).encode())
+
+
+def delete_tracker(home: Path) -> None:
+    """Delete the data of a stopped tracker that is no member of the cluster, including the CA's key. Blocks."""
+    deleted = home / "tracker-deleted"  # The rename keeps a crash from leaving half a tracker.
+    shutil.rmtree(deleted, ignore_errors=True)
+    if recorded_data_folder(home) == tracker_folder(home).absolute():
+        (home / FOLDER_NOTE).unlink()
+    tracker_folder(home).rename(deleted)
+    sync_folder(home)
+    shutil.rmtree(deleted)
 
 
 def _node_id(suffix: str) -> str:
@@ -302,6 +324,7 @@ class TrackerNetwork(NamedTuple):
     map_port: bool
     advertise: tuple[str, ...]
     lan_discovery: bool
+    dht_discovery: bool
 
 
 def advertised_url(advertise: Sequence[str], port: int) -> str:
@@ -329,10 +352,15 @@ def _write_network_files(home: Path, network: TrackerNetwork) -> None:
         write_durably(folder.external_url_file, url.encode())
     else:
         folder.external_url_file.unlink(missing_ok=True)
-    if network.lan_discovery:
-        folder.lan_discovery_marker.touch()
-    else:
-        folder.lan_discovery_marker.unlink(missing_ok=True)
+    markers = {
+        folder.lan_discovery_marker: network.lan_discovery,
+        folder.dht_discovery_marker: network.dht_discovery and network.map_port,
+    }
+    for marker, is_enabled in markers.items():
+        if is_enabled:
+            marker.touch()
+        else:
+            marker.unlink(missing_ok=True)
 
 
 @asynccontextmanager
@@ -366,12 +394,15 @@ async def _forwarded_port(home: Path, tasks: Supervisor) -> AsyncIterator[None]:
 
     mappings = {"the tracker's port mapping": PortMapping(config.http_listen.port, note, "the tracker")}
     if config.folder.external_marker.exists() and not config.folder.handover():
-        # The tracker from which this one is taking over connects from another network.
+        # A tracker of an earlier release, from which this one may be taking over, connects only to the Raft port.
         mappings["the mapping of the Raft port"] = PortMapping(
             config.raft_listen.port, target="the tracker's Raft port"
         )
     await asyncio.gather(*(mapping.renew() for mapping in mappings.values()))
-    renewals = [tasks.supervise(name, mapping.run) for name, mapping in mappings.items()]
+    renewals = [
+        tasks.supervise(name, partial(mapping.run, MAPPING_RENEW_SECONDS))
+        for name, mapping in mappings.items()
+    ]
     try:
         yield
     finally:

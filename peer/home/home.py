@@ -187,11 +187,16 @@ class HomeCluster(FrozenStruct):
     former_node_keys: tuple[str, ...] = ()  # Those of removed nodes, which no handover brings back.
     # The last tracker to respond is embedded in a member's home, so its address may change.
     is_in_a_home: bool = False
+    discovery_key: str = ""  # With this key, the device finds the trackers in the DHT.
 
     def succeeding(self, previous: HomeCluster) -> HomeCluster:
-        """Return this record with the keys of all nodes that only the previous one has."""
+        """Return this record with the keys of the nodes that only the previous one has, and its discovery key if needed."""
         former_keys = {*previous.former_node_keys, *previous.node_keys} - set(self.node_keys)
-        return msgspec.structs.replace(self, former_node_keys=tuple(sorted(former_keys)))
+        return msgspec.structs.replace(
+            self,
+            former_node_keys=tuple(sorted(former_keys)),
+            discovery_key=self.discovery_key or previous.discovery_key,
+        )
 
     def is_successor(self, key: str, handover: str) -> bool:
         """Return whether a current node has handed over to the node with this key, which was not removed since."""

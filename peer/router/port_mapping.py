@@ -81,12 +81,12 @@ class PortMapping:
         self.address, self.report = address, report
         self._on_address(address)
 
-    async def run(self) -> None:
+    async def run(self, renew_seconds: float = RENEW_SECONDS) -> None:
         """Renew the mapping periodically, and after sleep or a change of network, until cancelled."""
         monitor = NetworkMonitor()
         while True:
             lease_seconds = self._mapping.seconds if self._mapping is not None else LEASE_SECONDS
-            due = time.monotonic() + min(RENEW_SECONDS, lease_seconds / 2)
+            due = time.monotonic() + min(renew_seconds, lease_seconds / 2)
             while True:
                 await asyncio.sleep(RENEW_SECONDS_MIN)
                 if monitor.poll() or time.monotonic() >= due:

@@ -57,8 +57,11 @@ def _cluster_of(user: str, trackers: list[str], status: StatusResponse) -> HomeC
         user=user,
         trackers=tuple(trackers),
         node_keys=tuple(node.key_fingerprint for node in status.nodes if node.role != "removed"),
-        node_urls=tuple(node.address for node in status.nodes if node.role != "removed"),
+        node_urls=tuple(url for node in status.nodes if node.role != "removed" for url in node.urls),
         is_in_a_home=bool(status.addresses),  # Only a tracker on a member's device reports its addresses.
+        discovery_key=status.discovery_key
+        if status.quorum
+        else "",  # Without a quorum, it may be an old one.
     )
 
 

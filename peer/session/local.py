@@ -189,6 +189,7 @@ class LocalSession(AccountSession):
             self._home.folder,
             self._settings.ca,
             self._settings.lan_discovery,
+            self._settings.dht_discovery,
         )
         engine.server.routes_without_token["GET", TRACKERS_PATH] = search.handle_get
         engine.server.routes_without_token["PUT", TRACKERS_PATH] = search.receive_addresses

@@ -201,6 +201,7 @@ class TrackerAgent:
         self.client.abort_connections()
         self.announcer.announce_liveness()
         self.relay.reconnect()
+        self.relay.restart_standby_streams()
         self._events.network_changed()
 
     def _on_tracker_clock_jump(self) -> None:
@@ -218,6 +219,7 @@ class TrackerAgent:
             await asyncio.sleep(min(pause_seconds, self.credentials.seconds_to_next_expiry()))
             if (change := self._network_monitor.poll()) is not None:
                 self._on_network_change(change)
+            self.relay.update_standby_streams()
             self.credentials.renew_due(list(self._watch.groups))
             self._events.permissions_changed()  # Other peers' tokens may have expired too.
             if time.monotonic() - self._last_contact <= SILENCE_SECONDS_MAX:

@@ -3,12 +3,18 @@
 The peer keeps a control stream open to one tracker. For each incoming connection, the tracker sends a ticket on it.
 The peer then connects to the tracker, presents the ticket, and serves the socket as if it had accepted it. Anyone can
 cause a ticket, so tickets do not share the stream that carries revocations.
+
+A tracker passes a call on to the one that has the stream, but one in a home may accept no connections. The peer
+therefore also keeps a *standby* stream to each other tracker in a home that has a public address.
 """
 
 from __future__ import annotations
 
 import asyncio
+import itertools
 import logging
+from collections.abc import AsyncGenerator
+from contextlib import aclosing, suppress
 from dataclasses import dataclass
 from typing import Final
 from weakref import WeakValueDictionary
@@ -34,6 +40,7 @@ CONNECT_SECONDS: Final = 5.0
 CONNECTING_MAX: Final = 128
 RETRY_SECONDS: Final = 0.5
 RETRY_SECONDS_MAX: Final = 30.0
+STANDBY_RETRY_SECONDS_MAX: Final = 10.0
 DISABLED_RETRY_SECONDS_MAX: Final = 600.0
 _LINE_TICKET_CHARS: Final = 32
 _OVER_QUOTA: Final = (
@@ -54,7 +61,11 @@ class RelayClient:
         self.url: str | None = None  # The tracker that has the control stream now.
         self._rejection: str | None = None  # Why a tracker has last refused to relay, with a hint.
         self._over_quota: set[str] = set()  # The trackers at which the user's quota was last used up.
-        self._watched_url = ""
+        self._node_id = ""  # The node at `url`, if it has said so.
+        self.watched_url = ""  # The tracker from which the watch has last had a heartbeat.
+        # By node id and URLs.
+        self._standby_streams: dict[tuple[str, tuple[str, ...]], asyncio.Task[None]] = {}
+        self._standby_urls: set[str] = set()  # The trackers that have a standby stream now.
         self._disabled: set[str] = set()  # The trackers whose relay is turned off.
         self._stream: asyncio.Task[None] | None = None
         self._retry_now = asyncio.Event()
@@ -71,7 +82,7 @@ class RelayClient:
     def relay_urls(self) -> list[str]:
         """Return the trackers through which to call other peers, best first."""
         enabled = [url for url in self._client.ranked_trackers if url not in self._disabled]
-        return sorted(enabled, key=lambda url: url != self.url)
+        return sorted(enabled, key=lambda url: (url != self.url, url not in self._standby_urls))
 
     def retry_now(self) -> None:
         """End the backoff, because the trackers may accept the control stream now."""
@@ -83,10 +94,45 @@ class RelayClient:
         if self._stream is not None:
             self._stream.cancel()
 
+    def restart_standby_streams(self) -> None:
+        """Replace the standby streams at the next `update_standby_streams`, because the network has changed."""
+        for task in self._standby_streams.values():
+            task.cancel()
+        self._standby_streams.clear()
+
+    def update_standby_streams(self) -> None:
+        """Start and stop standby streams, to match the known trackers. Call this periodically."""
+        wanted = {
+            (node_id, urls)
+            for node_id, urls in self._client.public_urls_of_homes.items()
+            # A second stream to the same node would replace the first.
+            if urls and self.url is not None and self._node_id not in ("", node_id)
+        }
+        for target in self._standby_streams.keys() - wanted:
+            self._standby_streams.pop(target).cancel()
+        for target in wanted - self._standby_streams.keys():
+            self._standby_streams[target] = self._connect_tasks.start(self._keep_standby_stream(*target))
+
+    async def _keep_standby_stream(self, node_id: str, urls: tuple[str, ...]) -> None:
+        failures = 0
+        for url in itertools.cycle(urls):
+            with suppress(TrackerError, TimeoutError):
+                async with aclosing(self._heartbeats(url)) as heartbeats:
+                    try:
+                        async for heartbeat in heartbeats:
+                            if heartbeat.node != node_id:
+                                break
+                            self._standby_urls.add(url)
+                            failures = 0
+                    finally:
+                        self._standby_urls.discard(url)
+            failures += 1
+            await asyncio.sleep(backoff_seconds(failures, RETRY_SECONDS, STANDBY_RETRY_SECONDS_MAX, jitter))
+
     def follow_watch(self, url: str) -> None:
         """Leave a tracker that the watch has left. Its heartbeats detect a failure ten times sooner."""
-        if url != self._watched_url:
-            self._watched_url = url
+        if url != self.watched_url:
+            self.watched_url = url
             if url != self.url:
                 self.reconnect()
 
@@ -109,12 +155,13 @@ class RelayClient:
         finally:
             self.url = None
             self.retry_now()  # The supervisor may run this again.
+            self.restart_standby_streams()
             await cancel_and_wait(self._stream, *self._connect_tasks)
 
     async def _use_first_tracker(self) -> None:
         """Read the control stream of the first tracker that provides one, until it ends."""
         ranked = sorted(
-            self._client.ranked_trackers, key=lambda url: (url in self._over_quota, url != self._watched_url)
+            self._client.ranked_trackers, key=lambda url: (url in self._over_quota, url != self.watched_url)
         )
         for tracker in ranked:
             try:
@@ -129,17 +176,23 @@ class RelayClient:
                 return
 
     async def _read_stream(self, tracker: str) -> None:
+        async with aclosing(self._heartbeats(tracker)) as heartbeats:
+            async for heartbeat in heartbeats:
+                self.url, self._node_id, self._rejection = tracker, heartbeat.node, None
+                self._disabled.discard(tracker)
+                self._note_quota(tracker, is_over_quota=heartbeat.is_over_quota)
+
+    async def _heartbeats(self, tracker: str) -> AsyncGenerator[t.RelayMessage]:
+        """Serve a control stream, and yield its heartbeats, with which it begins. Raises `TrackerError` and `TimeoutError`."""
         async with asyncio.timeout(CONNECT_SECONDS) as first_message:
             async for message in self._client.relay_peer(tracker, self._peer_id):
                 first_message.reschedule(None)
-                self.url, self._rejection = tracker, None
-                self._disabled.discard(tracker)
                 if message.caller is not None:
                     self._start_connecting(tracker, message.ticket, message.caller)
                 elif message.target and (circuit := self._circuits.pop(message.ticket, None)):
                     circuit.target.set_result(message.target)
                 elif not message.ticket:
-                    self._note_quota(tracker, is_over_quota=message.is_over_quota)
+                    yield message
 
     def _note_quota(self, tracker: str, *, is_over_quota: bool) -> None:
         """Look for another tracker when the quota runs out, because each has its own."""

@@ -13,13 +13,16 @@ from testkit.cli_users import Person, first_json_output
 from testkit.files import random_file
 from testkit.network.internet import Internet, drop, ipv6_address
 from testkit.network_namespaces import Host
-from testkit.processes import Process, kill_daemon
+from testkit.processes import NO_DISCOVERY, Process, kill_daemon
 
 
 def person_on(internet: Internet, name: str, host: Host, python: Path | None = None) -> Person:
-    """Return a user with a new home. Multicast is allowed, because it cannot leave the namespaces."""
+    """Return a user with a new home. Discovery is allowed, because its packets cannot leave the namespaces."""
     person = Person(
-        internet.folder / name, host, {"TRIMARAN_MACHINE": name, "TRIMARAN_LAN_DISCOVERY": "true"}, python
+        internet.folder / name,
+        host,
+        {"TRIMARAN_MACHINE": name, **dict.fromkeys(NO_DISCOVERY, "true")},
+        python,
     )
     internet.callback(kill_daemon, person.home)
     return person

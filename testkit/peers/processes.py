@@ -14,7 +14,7 @@ from typing import Any
 
 import orjson
 
-from testkit.processes import ROOT, Process, kill_daemon
+from testkit.processes import NO_DISCOVERY, ROOT, Process, kill_daemon
 from testkit.waiting import until
 
 PROGRAM = ("-m", "trimaran")
@@ -137,5 +137,5 @@ class Peer:
 def _environment() -> dict[str, str]:
     """Return this process's environment, with the test password as the only `TRIMARAN_` variable."""
     clean = {name: value for name, value in os.environ.items() if not name.startswith("TRIMARAN_")}
-    clean["TRIMARAN_LAN_DISCOVERY"] = "false"  # Multicast would leave this machine.
+    clean |= NO_DISCOVERY
     return clean | {"TRIMARAN_PASSWORD": PASSWORD}

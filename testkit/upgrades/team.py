@@ -21,7 +21,7 @@ import orjson
 
 from testkit.files import random_file
 from testkit.network.ports import free_base_port, free_ports
-from testkit.processes import Process, kill_daemon
+from testkit.processes import NO_DISCOVERY, Process, kill_daemon
 from testkit.upgrades.releases import Installation
 from trimaran.home import DAEMON_LOG
 
@@ -35,7 +35,7 @@ def environment_for(home: Path, **variables: str) -> dict[str, str]:
     """Return an environment in which a command imports only its own installation, and has a private `$HOME`."""
     dropped = ("TRIMARAN_", "PYTHONPATH", "PYTHONDONTWRITEBYTECODE", "XDG_")
     inherited = {name: value for name, value in os.environ.items() if not name.startswith(dropped)}
-    own = {"HOME": str(home.parent), "TRIMARAN_HOME": str(home), "TRIMARAN_LAN_DISCOVERY": "false"}
+    own = {"HOME": str(home.parent), "TRIMARAN_HOME": str(home), **NO_DISCOVERY}
     return inherited | own | variables
 
 

@@ -20,13 +20,14 @@ from typing import Any
 
 from testkit.forked_cli import fork_or_spawn, run_captured
 from testkit.network.ports import free_base_port
+from testkit.processes import NO_DISCOVERY
 
 COMMAND = str(Path(sys.executable).with_name("trimaran"))
 PASSWORD = "correct horse battery"
 CLEAN = {
     name: value
     for name, value in os.environ.items()
-    if (name == "TRIMARAN_LAN_DISCOVERY" or not name.startswith("TRIMARAN_"))
+    if (name in NO_DISCOVERY or not name.startswith("TRIMARAN_"))
     and name not in ("COLUMNS", "LINES", "PYTHONUNBUFFERED")  # A test runner may set these.
 }
 # Most tests register several users, so trackers use the cheapest parameters that Argon2 accepts.

@@ -20,6 +20,7 @@ from type_descriptions import describe_types
 from cluster.api import snapshot_file
 from cluster.consensus import NodeInfo
 from cluster.node.data_folder import ClusterIdentity, DataFolder
+from cluster.node.links import NoteBody
 from cluster.raft import entries, messages
 from cluster.raft.disk import FolderDisk, ThreadSyncer
 from cluster.raft.runtime import AsyncioRuntime
@@ -259,7 +260,12 @@ def test_the_golden_backup_is_loaded(golden: Path, tmp_path: Path) -> None:
 
 
 def test_the_types_of_raft_messages_are_unchanged() -> None:
-    types = {"greeting": transport.Greeting, "message": messages.Message}
+    types = {
+        "greeting": transport.Greeting,
+        "message": messages.Message,
+        "note": transport.Note,
+        "note body": NoteBody,
+    }
     assert_matches_golden("raft_protocol_types.txt", describe_types(types))
 
 

@@ -19,7 +19,7 @@ from trimaran_cli.output import Output
 
 
 class Nodes:
-    """A fake tracker client. Each node is ready, down, or not ready for the given reason."""
+    """A fake tracker client. Each node is ready, down, in a cafe, or not ready for the given reason."""
 
     def __init__(self, count: int, **reasons: str) -> None:
         self.ids = [f"n{number}" for number in range(1, count + 1)]
@@ -28,12 +28,17 @@ class Nodes:
         self.indexes: dict[str, int] = {}  # The applied and committed index of a node, by default 7.
         self.claims_quorum = False  # Whether a node reports a quorum even if most nodes are down.
         self.passes_barrier = False
+        self.are_in_homes = False
+
+    find_node = TrackerClient.find_node
 
     def with_timeout(self, seconds: float) -> Nodes:
         return self
 
     async def status(self, *, at: str | None = None) -> StatusResponse:
-        answering = [node_id for node_id in self.ids if self.reasons.get(node_id) != "down"]
+        answering = [
+            node_id for node_id in self.ids if self.reasons.get(node_id) not in ("down", "in a cafe")
+        ]
         node_id = answering[0] if at is None else at.removeprefix("http://")
         if node_id not in answering:
             raise Unavailable(f"{at}: no connection", code="unreachable")
@@ -44,7 +49,8 @@ class Nodes:
                 address=f"http://{other_id}",
                 raft=f"{other_id}:7100",
                 role="leader" if other_id == "n1" else "follower",
-                reachable=other_id in answering,
+                reachable=self.reasons.get(other_id) != "down",
+                addresses=[f"http://{other_id}"] if self.are_in_homes else [],
                 applied=self.indexes.get(node_id, 7) if other_id == node_id else 0,
                 committed=self.indexes.get(node_id, 7) if other_id == node_id else 0,
             )
@@ -108,6 +114,8 @@ async def test_each_node_reports_its_version_and_readiness(capsys: pytest.Captur
         "clock_ahead_ms": 0,
         "cut_off_from": (),
         "disk": None,
+        "is_in_home": False,
+        "is_indirect": False,
     }
 
 
@@ -167,3 +175,11 @@ async def test_an_outage_fits_a_terminal_of_80_columns(
     print_status(Output(), await Nodes(3, n2="its disk is full, " * 5, n3="down").shown())
     printed = capsys.readouterr().out
     assert "…" not in printed and "LAG" in printed
+
+
+@pytest.mark.parametrize(("place", "works"), [("in a cafe", True), ("down", False)])
+async def test_a_tracker_in_a_home_works_if_the_others_are_connected_to_it(place: str, works: bool) -> None:
+    nodes = Nodes(3, n3=place)
+    nodes.are_in_homes = True
+    status = await nodes.shown()
+    assert (status.nodes[2].ready, status.nodes[2].is_indirect, status.tolerates_one_failure) == (works,) * 3

@@ -90,6 +90,13 @@ class Trackers(FrozenStruct):
     nodes: list[Tracker]
 
 
+class StoppedTracker(FrozenStruct):
+    """A tracker that has left the cluster."""
+
+    tracker: str  # Its node id.
+    remaining: list[str]  # The ids of the cluster's nodes.
+
+
 class TakeOverResult(FrozenStruct):
     tracker: str  # The id of this device's node, which is now the only one.
     addresses: list[str]

@@ -41,7 +41,7 @@ class Devices(RpcNamespace):
         """Offer the group's operators to run a tracker on this device (members).
 
         The daemon keeps running, and starts the tracker once the offer is approved. Raises `ConflictError` if this
-        device has one.
+        device has one, or if its tracker could not connect to the others.
         """
 
     @rpc(web_ui=True, routing=Routing.UNAMBIGUOUS_GROUP)
@@ -54,6 +54,14 @@ class Devices(RpcNamespace):
     @rpc(web_ui=True)
     def reject_tracker(self, group: str, device: str) -> r.Done:
         """Remove a device's offer to run a tracker, and revoke its approval (its user, and admins)."""
+
+    @rpc(web_ui=True)
+    def stop_tracker(self) -> r.StoppedTracker:
+        """Remove this device's tracker from the cluster, and delete its data and its copy of the CA's key.
+
+        The device keeps syncing, and its user is no longer an operator. Raises `ConflictError` for the only tracker,
+        and `UnavailableError` if the device cannot connect to another one.
+        """
 
     @rpc(web_ui=True)
     def list(self, user: str = "") -> list[r.OwnDevice]:

@@ -32,7 +32,7 @@ async def config(host: Host, key: str | None, value: str | None) -> list[ConfigE
     if key is not None:
         find_setting(key)  # Rejects an unknown key.
         if value is not None:
-            await _change(host, {key: value})
+            await change(host, {key: value})
     entries = await asyncio.to_thread(host.options.entries)
     return [entry for entry in entries.values() if key in (None, entry.key)]
 
@@ -42,7 +42,7 @@ async def limits(host: Host, up_bytes_per_second: int | None, down_bytes_per_sec
     """Change the rate limits and return them. None leaves a limit unchanged, and 0 means unlimited."""
     rates = {"limit_upload": up_bytes_per_second, "limit_download": down_bytes_per_second}
     if changes := {key: str(rate) for key, rate in rates.items() if rate is not None}:
-        await _change(host, changes)
+        await change(host, changes)
     return host.settings.limits
 
 
@@ -53,7 +53,7 @@ async def set_notifications(host: Host, enabled: bool) -> None:
 
 async def set_map_port(host: Host, enabled: bool) -> None:
     """Change the setting `map_port`. Return when the router has answered, and the home's tracker has its new address."""
-    await _change(host, {"map_port": "true" if enabled else "false"})
+    await change(host, {"map_port": "true" if enabled else "false"})
 
 
 def router_state(engine: Engine) -> Literal["forwards", "not-needed", "behind-another-nat", "no-mapping"]:
@@ -66,7 +66,7 @@ def router_state(engine: Engine) -> Literal["forwards", "not-needed", "behind-an
     return "behind-another-nat" if mapping is not None and mapping.is_behind_another_nat else "no-mapping"
 
 
-async def _change(host: Host, changes: dict[str, str]) -> None:
+async def change(host: Host, changes: dict[str, str]) -> None:
     """Apply settings, and save them if that succeeds. Most settings restart the engine, but not the rate limits or the log level."""
     entries = {key: ConfigEntry(key, text or SETTINGS[key].default, "flag") for key, text in changes.items()}
     values = {key: SETTINGS[key].parse(entry.value) for key, entry in entries.items()}

@@ -26,6 +26,7 @@ from trimaran.errors import (
 from trimaran.formatting import format_count, format_names
 from trimaran.hints import command_line
 from trimaran.home import has_tracker
+from trimaran.network.addresses import is_local_url
 from trimaran.rpc.replicas import Replicas
 
 GROUPS_CHECKED_MAX: Final = 50  # The most groups whose redundancy `status` checks.
@@ -40,6 +41,7 @@ class _Fault(NamedTuple):
     fix: str
     # Whether a member's device can help by offering to run a tracker. That is not offered if the trackers are servers.
     needs_tracker: bool = False
+    home_trackers: int = 0  # The number of trackers, if they run on members' devices.
     is_degraded: bool = False  # Whether the trackers are already making up for one that is offline.
 
 
@@ -51,23 +53,22 @@ async def tracker_redundancy_problem(host: Host, nodes: list[t.NodeView]) -> _Fa
     busiest = max(devices, key=devices.count, default="")
     colocated = [node for node, device in zip(running, devices, strict=True) if device == busiest]
     if len(running) - len(colocated) > len(voters) // 2:
-        return None
+        return _connectivity_problem(running)
     has_own = await asyncio.to_thread(has_tracker, host.options.home_folder)
     where = "" if has_own else " on a device with a tracker"
     invite = command_line("invite create", tracker=True)
     cluster = await asyncio.to_thread(load_cluster, host.options.home_folder)
     is_on_devices = has_own or (cluster is not None and cluster.is_in_a_home)
     if offline := next((node for node in voters if not node.reachable), None):
-        reason = f"tracker {offline.id} at {_host_of(offline)} is offline already"
         if is_on_devices:
             lost = command_line("device lost", "USER/DEVICE")
             return _Fault(
-                reason,
+                f"tracker {offline.id} is offline already",
                 f"Sync continues without it. Redundancy returns when it is back. Only if it is permanently lost, run{where}: {lost}",
                 is_degraded=True,
             )
         return _Fault(
-            reason,
+            f"tracker {offline.id} at {_host_of(offline)} is offline already",
             f"Sync continues without it. Start it. If it is permanently lost, run `{command_line('cluster remove', offline.id)}`{where} and invite a new one: {invite}",
             is_degraded=True,
         )
@@ -79,7 +80,8 @@ async def tracker_redundancy_problem(host: Host, nodes: list[t.NodeView]) -> _Fa
         return _Fault(
             f"that needs a tracker on 3 devices, and the cluster has {len(voters)}",
             f"Add one{where}: {invite}",
-            is_on_devices,
+            needs_tracker=is_on_devices,
+            home_trackers=len(voters) if is_on_devices else 0,
         )
     spare = min(reversed(colocated), key=lambda node: node.role == "leader")  # The leader cannot be removed.
     return _Fault(
@@ -88,12 +90,32 @@ async def tracker_redundancy_problem(host: Host, nodes: list[t.NodeView]) -> _Fa
     )
 
 
+def _connectivity_problem(running: list[t.NodeView]) -> _Fault | None:
+    """Return why the trackers in homes depend on one of them, or None. Each two need a link, or a public address."""
+    if not all(node.addresses for node in running):
+        return None
+    public = [node for node in running if not is_local_url(node.urls[0])]  # The current addresses come first.
+    others = [node for node in running if node not in public]
+    if len(public) != 1 or any(set(node.neighbours) - {public[0].id} for node in others):
+        return None
+    return _Fault(
+        f"only tracker {public[0].id} accepts connections from other networks, so the others cannot connect without it",
+        f"On another device with a tracker, turn on “Allow connections from other networks”, or run: {command_line('config', 'map_port', 'true')}",
+    )
+
+
 async def _devices_of(host: Host, nodes: list[t.NodeView]) -> list[str]:
-    """Return the machine id of each node. A node that reports none is identified by the host in its address."""
+    """Return the machine id of each node. A server that reports none is identified by the host in its address."""
+
+    async def machine_of(node: t.NodeView) -> str:
+        # Many homes have the same address, and some accept no connections.
+        if node.machine or node.addresses != []:
+            return node.machine or node.id
+        status = await client.probe(node.address, NODE_SECONDS_MAX)
+        return status.machine if status is not None and status.node == node.id else ""
 
     async with host.trackers() as client:
-        statuses = await asyncio.gather(*(client.probe(node.address, NODE_SECONDS_MAX) for node in nodes))
-    machines = [status.machine if status else "" for status in statuses]
+        machines = await asyncio.gather(*map(machine_of, nodes))
     pairs = list(zip(map(_host_of, nodes), machines, strict=True))
     at_host = {address: machine for address, machine in pairs if machine}
     return [machine or at_host.get(address, address) for address, machine in pairs]
@@ -109,7 +131,7 @@ async def group_redundancy(host: Host, group: str) -> r.RedundancyStatus:
         trackers = account.trackers.with_timeout(RISK_SECONDS_MAX)
         nodes, risk = (await trackers.status()).nodes, await trackers.show_risk(group)
     folders = await (await host.current_session()).synced_folders()
-    return _redundancy(group, risk, await tracker_redundancy_problem(host, nodes), folders)
+    return _redundancy(host, group, risk, await tracker_redundancy_problem(host, nodes), folders)
 
 
 async def redundancy_by_group(
@@ -122,27 +144,35 @@ async def redundancy_by_group(
         async with host.account() as account:
             for group in names[:GROUPS_CHECKED_MAX]:
                 risk = await account.trackers.with_timeout(RISK_SECONDS_MAX).show_risk(group)
-                found.append(_redundancy(group, risk, of_trackers, folders))
+                found.append(_redundancy(host, group, risk, of_trackers, folders))
     return found
 
 
 def _redundancy(
-    group: str, risk: t.RiskResponse, of_trackers: _Fault | None, folders: list[r.SyncFolder]
+    host: Host, group: str, risk: t.RiskResponse, of_trackers: _Fault | None, folders: list[r.SyncFolder]
 ) -> r.RedundancyStatus:
     needs_tracker = of_trackers is not None and of_trackers.needs_tracker
     if of_trackers is not None and needs_tracker:
-        of_trackers = of_trackers._replace(fix=_add_tracker_hint(group, risk))
+        of_trackers = of_trackers._replace(fix=_add_tracker_hint(group, risk, of_trackers.home_trackers))
     which = "one more" if of_trackers is not None and of_trackers.is_degraded else "a"
+    durability = _durability(group, risk, folders)
+    home_trackers = of_trackers.home_trackers if of_trackers is not None else 0
+    if home_trackers == 1 and durability.answer == "yes":
+        reason = "the files are, but the members and the history would be lost with the device that has the only tracker"
+        durability = msgspec.structs.replace(durability, reason=reason)
     return r.RedundancyStatus(
         group=group,
         files=risk.files,
         at_risk=risk.at_risk,
-        durability=_durability(group, risk, folders),
+        durability=durability,
         availability=_answer(f"Does sync continue if {which} device is off?", of_trackers),
         replication=_replication(group, risk) if risk.replicas else None,
         replicas=msgspec.convert(risk.replicas, list[r.Replica], from_attributes=True),
         tracker_offers=msgspec.convert(risk.tracker_offers, list[r.TrackerOffer], from_attributes=True),
         needs_tracker=needs_tracker,
+        home_trackers=home_trackers,
+        tracker_candidates=risk.tracker_candidates,
+        offer_failure=host.tracker_offer_failure,
     )
 
 
@@ -331,12 +361,18 @@ def _add_replica_hint(group: str, risk: t.RiskResponse) -> str:
     return f"Add one: {adding}"
 
 
-def _add_tracker_hint(group: str, risk: t.RiskResponse) -> str:
+def _add_tracker_hint(group: str, risk: t.RiskResponse, tracker_count: int) -> str:
     """Return the next step towards a tracker on one more member's device."""
     for offer in risk.tracker_offers:
         if not offer.is_approved and not offer.offline_since:
             approval = command_line("cluster approve", group, device_label(offer))
             return f"{device_label(offer)} offers to run one. To give it full control, run on a device with a tracker: {approval}"
     if joining := [device_label(offer) for offer in risk.tracker_offers if offer.is_approved]:
-        return f"Wait for {format_names(joining)} to join. The other trackers must be able to connect to it."
-    return f"Run on another device in the same network: {command_line('cluster offer', group)}"
+        return f"Wait for {format_names(joining)} to join."
+    offering = command_line("cluster offer", group)
+    if tracker_count == 1 and len(risk.tracker_candidates) == 1:
+        return (
+            "With two devices, a second tracker lets one of them travel, but sync then needs both to be on. "
+            f"To add it, run on {device_label(risk.tracker_candidates[0])}: {offering}"
+        )
+    return f"Run on another device: {offering}"

@@ -17,7 +17,7 @@ from typing import Final
 from cluster.api import types as t
 from cluster.api.invite_links import parse_invite_link
 from cluster.client.client import TrackerClient
-from cluster.client.errors import TrackerError, Unavailable
+from cluster.client.errors import TrackerError
 from cluster.node.config import NodeConfig, load_config
 from cluster.node.data_folder import ClusterIdentity
 from peer.embedded_tracker.address_check import find_reachable_address
@@ -74,10 +74,11 @@ async def take_over(host: Host, link: str, tracker_port: Port | None, on_note: O
         )
     options = load_home_options(home)
     async with home_operator(options) as operator:
-        for old in others:
+        # An operator also learns the addresses that the open status withholds.
+        for old in (node for node in (await operator.list_nodes()).nodes if node.id != config.node_id):
             on_note(f"Taking over from {old.id}.")
             await operator.pin([node.key_fingerprint for node in status.nodes])
-            await _replace_node(operator, config, old, options.tracker_urls)
+            await _replace_node(operator, config, status.cluster_id, old, options.tracker_urls)
         access = (await operator.list_access()).entries
     return TakeOverResult(
         tracker=config.node_id,
@@ -123,18 +124,12 @@ async def _wait_until_voter(config: NodeConfig) -> t.StatusResponse:
 
 
 async def _replace_node(
-    operator: TrackerClient, config: NodeConfig, old: t.NodeView, known_urls: tuple[str, ...]
+    operator: TrackerClient, config: NodeConfig, cluster_id: str, old: t.NodeView, known_urls: tuple[str, ...]
 ) -> None:
     try:
         # Behind a NAT, the old node is reachable only at the address with which this device has joined.
-        urls = [*known_urls, old.address]
-        statuses = await asyncio.gather(*(operator.probe(url, TRACKER_SECONDS_MAX) for url in urls))
-        old_urls = [
-            url for url, status in zip(urls, statuses, strict=True) if status and status.node == old.id
-        ]
-        if not old_urls:
-            raise Unavailable(f"{old.address} does not answer")
-        response = await operator.send_to(old_urls[0], t.HandOver(config.node_id))
+        found = await operator.find_node(cluster_id, old.id, [*old.urls, *known_urls], TRACKER_SECONDS_MAX)
+        response = await operator.send_to(found.url, t.HandOver(config.node_id))
         await asyncio.to_thread(write_durably, config.folder.handover_file, response.handover.encode())
         await operator.remove_node(old.id)
     except TrackerError as error:

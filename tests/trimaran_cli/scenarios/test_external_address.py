@@ -51,7 +51,7 @@ async def test_invites_track_the_external_address_of_the_router(
         running_tracker(
             tmp_path,
             Supervisor(Watchdog(5.0)),
-            TrackerNetwork(map_port=True, advertise=(), lan_discovery=False),
+            TrackerNetwork(map_port=True, advertise=(), lan_discovery=False, dht_discovery=False),
         ),
         tracker_client(common) as client,
     ):

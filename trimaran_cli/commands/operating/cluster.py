@@ -43,7 +43,7 @@ from trimaran_cli.operator_access import (
 from trimaran_cli.output import Output
 
 from . import cluster_operator, cluster_user
-from .cluster_status import fetch_status, print_status
+from .cluster_status import fetch_status, print_status, with_home_login
 
 app = App(name="cluster", help="Show the state of the cluster, and manage it as an operator.")
 app.command(cluster_user.app)
@@ -80,7 +80,8 @@ async def _poll_status(common: CommonOptions, *, watch: bool, count: int) -> int
     # What the previous poll saw: a summary of the status, or the code of its error. Only changes are printed.
     last_seen: object = None
     printed = 0
-    async with tracker_client(with_remembered_cluster(common)) as client:
+    async with tracker_client(with_remembered_cluster(common)) as anonymous:
+        client = with_home_login(anonymous, common)
         while True:
             try:
                 current = await fetch_status(client, node_seconds_max=1.0 if watch else 2.0)
@@ -385,8 +386,9 @@ async def rotate_ca(
 def offer(group: GroupName, /, *, common: CommonOptions = DEFAULTS) -> None:
     """Offer to run a tracker on this device.
 
-    With trackers on three devices, sync continues while any one is off. They must be able to connect to each other,
-    as in one office. A tracker stores no files. It starts when an operator in the group approves it.
+    With trackers on three devices, any two that are on keep syncing, if one of them accepts connections from the other.
+    For that, set `map_port` or `advertise` with `trimaran config`. A tracker stores no files. It starts when an
+    operator in the group approves it.
 
     For example:
 
@@ -433,6 +435,25 @@ def reject(group: GroupName, device: str, /, *, common: CommonOptions = DEFAULTS
     """
     done = common.client.devices.reject_tracker(group, device)
     common.output.result(done, f"Removed the offer of {device}.")
+
+
+@app.command
+def leave(*, yes: Yes = False, common: CommonOptions = DEFAULTS) -> None:
+    """Stop running a tracker on this device.
+
+    The tracker is removed from the cluster, and its data and its copy of the CA key are deleted. This device keeps
+    syncing, and you stay in your groups. It must be able to connect to another tracker.
+
+    For example:
+
+        trimaran cluster leave
+    """
+    confirm("Remove this device's tracker from the cluster, and delete its data?", yes=yes)
+    result = common.client.devices.stop_tracker()
+    lines = [f"This device no longer runs a tracker. The trackers are: {', '.join(result.remaining)}"]
+    if len(result.remaining) == 2:
+        lines.append("Sync now needs both of them to be on. Add a third, or let one more leave.")
+    common.output.result(result, lines)
 
 
 @app.command

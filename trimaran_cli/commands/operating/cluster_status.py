@@ -14,13 +14,16 @@ from msgspec.structs import replace
 
 from cluster.api.types import NodeView, Status, StatusResponse
 from cluster.client.client import TrackerClient
-from cluster.client.errors import TrackerError
+from cluster.client.errors import TrackerError, Unavailable
+from peer.home.saved_login import saved_login
 from trimaran.hints import command_line
+from trimaran.settings import HomeOptions, is_cluster_of_home
 from trimaran.structs import FrozenStruct, convert_struct
 from trimaran_cli.output import Output
 
 FIRST_RESPONSE_SECONDS_MIN = 5.0
 SLOW_DISK = "its disk is slow: writes take several seconds, so changes may time out"
+INDIRECT = "it is connected to the other nodes, but accepts no connections from here"
 REPLACE = f"Replace it: `{command_line('cluster remove', 'NODE')}`, then `{command_line('invite create', tracker=True)}`"
 
 
@@ -42,6 +45,10 @@ class NodeStatus(FrozenStruct):
     clock_ahead_ms: int = 0  # Negative if its clock is behind.
     cut_off_from: tuple[str, ...] = ()  # The nodes to which this node has no connection.
     disk: str | None = None  # "ok", "slow" or "stalled". A node with a stalled disk is not ready.
+    is_indirect: bool = (
+        False  # It accepts no connection from here, so its status is what the other nodes know.
+    )
+    is_in_home: bool = False
 
 
 class ClusterStatus(FrozenStruct):
@@ -61,10 +68,17 @@ class ClusterStatus(FrozenStruct):
     cluster_version: int
 
 
+def with_home_login(client: TrackerClient, options: HomeOptions) -> TrackerClient:
+    """Return a client with the home's login, if it has one, because only the team learns where laptops are."""
+    account = saved_login(options.home_folder) if is_cluster_of_home(options) else None
+    return client if account is None else client.with_login(account.login)
+
+
 async def fetch_status(client: TrackerClient, *, node_seconds_max: float) -> ClusterStatus:
     """Get the membership from one node, and then each node's status from that node.
 
-    A node that does not respond within `node_seconds_max` counts as unreachable.
+    A node that does not respond within `node_seconds_max` counts as unreachable, unless it is in a home and connected to
+    the others. A laptop in a cafe works, but accepts no connections.
     """
     latest = await client.with_timeout(max(node_seconds_max, FIRST_RESPONSE_SECONDS_MIN)).status()
     cluster_id = latest.cluster_id
@@ -73,16 +87,11 @@ async def fetch_status(client: TrackerClient, *, node_seconds_max: float) -> Clu
 
     async def query(node: NodeView) -> None:
         try:
-            response = await client.with_timeout(node_seconds_max).status(at=node.address)
-        except TrackerError as error:
-            failures[node.id] = error.message.removeprefix(f"{node.address}: ")
-            return
-        if response.cluster_id != cluster_id:
-            failures[node.id] = "belongs to another cluster now"  # This happens after `tracker restore`.
-        elif response.node != node.id:
-            failures[node.id] = f"{response.node} has its address now"
-        else:
-            responses[node.id] = response
+            responses[node.id] = (
+                await client.find_node(cluster_id, node.id, node.urls, node_seconds_max)
+            ).status
+        except Unavailable as error:
+            failures[node.id] = error.message
 
     # A partitioned node may have a stale membership, so repeat until all members of the newest one have been queried.
     while remaining := [
@@ -100,7 +109,7 @@ async def fetch_status(client: TrackerClient, *, node_seconds_max: float) -> Clu
         except TrackerError:
             latest = replace(latest, quorum=False)
     committed = max((view.committed for response in responses.values() for view in response.nodes), default=0)
-    nodes = [_node_status(node, responses.get(node.id), failures, committed) for node in latest.nodes]
+    nodes = [_node_status(node, responses, failures, committed) for node in latest.nodes]
     ready_voters = sum(node.ready and node.is_voter for node in nodes)
     diverged = _diverged_nodes(responses.values())
     return convert_struct(
@@ -131,13 +140,36 @@ def _diverged_nodes(responses: Iterable[StatusResponse]) -> list[str]:
 
 
 def _node_status(
-    node: NodeView, response: StatusResponse | None, failures: dict[str, str], committed: int
+    node: NodeView, responses: dict[str, StatusResponse], failures: dict[str, str], committed: int
 ) -> NodeStatus:
     """Return a node's status. `node` is the view of another node, and `committed` the cluster's commit index."""
     is_voter = node.role != "learner"
+    response, is_in_home = responses.get(node.id), node.addresses != []
+    views = [view for other in responses.values() for view in other.nodes if view.id == node.id]
+    if response is None and is_in_home and any(view.reachable for view in views):
+        has_quorum = any(other.quorum for other in responses.values())
+        reason = _indirect_reason(node, has_quorum=has_quorum)
+        applied = max(view.applied for view in views) or None  # Only the leader knows it.
+        return convert_struct(
+            node,
+            NodeStatus,
+            is_voter=is_voter,
+            reason=reason,
+            reachable=True,
+            ready=not reason,
+            applied=applied,
+            lag=None if applied is None else max(0, committed - applied),
+            is_indirect=True,
+            is_in_home=True,
+        )
     if response is None:
         return NodeStatus(
-            id=node.id, address=node.address, raft=node.raft, is_voter=is_voter, reason=failures[node.id]
+            id=node.id,
+            address=node.address,
+            raft=node.raft,
+            is_voter=is_voter,
+            reason=failures[node.id],
+            is_in_home=is_in_home,
         )
     own_view = next((view for view in response.nodes if view.id == node.id), node)
     return convert_struct(
@@ -150,8 +182,18 @@ def _node_status(
         version=response.version,
         lag=committed - own_view.applied,
         clock_ahead_ms=response.clock_ahead_ms,
+        is_in_home=is_in_home,
         cut_off_from=[view.id for view in response.nodes if not view.reachable],
     )
+
+
+def _indirect_reason(node: NodeView, *, has_quorum: bool) -> str:
+    """Return why a node that only the others can reach is not ready, as far as they know."""
+    if node.disk == "stalled":
+        return "its disk is stalled"
+    if node.role == "learner":
+        return "catching up"
+    return "" if has_quorum else "no quorum"
 
 
 def print_status(out: Output, status: ClusterStatus) -> None:
@@ -177,6 +219,7 @@ def print_status(out: Output, status: ClusterStatus) -> None:
     )
     # The reasons are too long for a column on an 80-column terminal.
     out.lines(*(f"{node.id}: {node.reason}" for node in status.nodes if node.reason))
+    out.lines(*(f"{node.id}: {INDIRECT}" for node in status.nodes if node.is_indirect))
     out.lines(*(f"{node.id}: {SLOW_DISK}" for node in status.nodes if node.disk == "slow"))
 
 
@@ -184,7 +227,8 @@ def _node_row(node: NodeStatus) -> tuple[object, ...]:
     if not node.reachable:
         return node.id, node.address, "unknown", "-", "-", "-", "UNREACHABLE"
     state = "ready" if node.ready else "NOT READY"
-    return node.id, node.address, node.role, node.version, node.applied, node.lag, state
+    details = node.version, node.applied, node.lag
+    return node.id, node.address, node.role, *("-" if value is None else value for value in details), state
 
 
 def _advice(status: ClusterStatus) -> str:
@@ -195,7 +239,7 @@ def _advice(status: ClusterStatus) -> str:
         )
     if any(node.disk == "stalled" for node in status.nodes):
         return " Check the stalled disk. Its node recovers automatically when the disk does."
-    if len({node.version for node in status.nodes if node.reachable}) > 1:
+    if len({node.version for node in status.nodes if node.version}) > 1:
         return " The nodes run different versions. Upgrade the older ones."
     if sum(node.is_voter for node in status.nodes) == 2:
         return f" A cluster of two nodes stops when either of them fails. Add a third: {command_line('invite create', tracker=True)}"

@@ -194,7 +194,8 @@ async def _check_addresses(status: ClusterStatus) -> Finding:
         writer.transport.abort()
         return False
 
-    raft_addresses = [node.raft for node in status.nodes]
+    # A node in a home needs no open Raft port.
+    raft_addresses = [node.raft for node in status.nodes if not node.is_in_home]
     raft_failures = await asyncio.gather(*map(is_unreachable, raft_addresses))
     unreachable = [node.address for node in status.nodes if not node.reachable]
     unreachable += compress(raft_addresses, raft_failures)
