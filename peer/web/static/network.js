@@ -13,6 +13,9 @@ const REMEDIES = {
     "It is behind another router, perhaps your provider's. Use a device in another network for this, such as a teammate's or a server.",
 };
 
+const DHT_NOTE = `So that members find it after its address has changed, the tracker then publishes that address in the
+  BitTorrent network (DHT), under names that only your team can recognize.`;
+
 function RouterStatus({ device: { maps_ports, router, is_operator } }) {
   if (router === "not-needed") {
     return html`<p class="quiet">This device already has a public address, so it does not need this.</p>`;
@@ -23,7 +26,7 @@ function RouterStatus({ device: { maps_ports, router, is_operator } }) {
   }
   if (router === "forwards") {
     return html`<p class="state good">Your router lets others reach this device.</p>
-      ${is_operator && html`<p class="quiet">Members in other networks can sync only while this stays on.</p>`}`;
+      ${is_operator && html`<p class="quiet">Members in other networks can reach this device's tracker only while this stays on.</p>`}`;
   }
   return html`<p class="note waiting"><span><strong>Your router does not let others reach this device.</strong>
     ${" "}${REMEDIES[router]}</span></p>`;
@@ -32,9 +35,9 @@ function RouterStatus({ device: { maps_ports, router, is_operator } }) {
 /**
  * The checkbox for the setting `map_port`, with the router's answer. With `isForTracker`, it is shown only if this
  * device runs a tracker, because only a tracker's address goes into an invite. `onBusy` receives whether a
- * change is in progress.
+ * change is in progress. `willRunTracker` says that the user is about to offer this device.
  */
-export function NetworkSwitch({ isForTracker = false, onBusy = () => {} }) {
+export function NetworkSwitch({ isForTracker = false, willRunTracker = false, onBusy = () => {} }) {
   const [busy, error, run, clearError] = useAction();
   const [changed, setChanged] = useState(null); // The state after a change, until the query has caught up.
   const queried = useQuery(!busy && "ui.device", {}).data;
@@ -54,6 +57,7 @@ export function NetworkSwitch({ isForTracker = false, onBusy = () => {} }) {
   return html`<label class="row"><input type="checkbox" role="switch" checked=${device.maps_ports} aria-disabled=${busy}
       onClick=${(event) => busy && event.preventDefault()} onChange=${toggle}/>${SWITCH_LABEL}</label>
     <div role="status" aria-busy=${busy}>${busy ? html`<p class="quiet">Asking your router…</p>` : html`<${RouterStatus} device=${device}/>`}</div>
+    ${device.uses_dht && (device.is_operator || willRunTracker) && html`<p class="quiet">${DHT_NOTE}</p>`}
     ${error && html`<${ErrorNote} error=${error} onClose=${clearError}/>`}`;
 }
 

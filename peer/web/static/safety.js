@@ -2,13 +2,12 @@
 // continues while one is off. A quiet line has the answers, and a dialog has the reasons and the next steps.
 
 import { html, useState } from "/preact.js";
-import { callAction } from "/api.js";
-import { Dialog, ErrorNote, Icon, highlightCommands, showPrompt } from "/components.js";
-import { isTabRecent } from "/devices.js";
+import { Dialog, ErrorNote, Icon, highlightCommands } from "/components.js";
 import { useActionWithOutcome } from "/lists.js";
 import { useQuery } from "/queries.js";
 import { approveReplica, nameOf } from "/replicas.js";
 import { canWrite, isAdmin } from "/roles.js";
+import { TrackerAdvice, TrackerProposal, answerOffer, offerDevice, stopTracker } from "/trackers.js";
 
 const POLL_MS = 4_000; // No event reports that a tracker has joined, or that a replica has caught up.
 
@@ -19,6 +18,7 @@ const DURABILITY = {
   no: "Some files may have no second copy.",
 };
 const AVAILABILITY = { yes: "Sync continues if a device is off.", no: "Sync may pause if a device is off." };
+const ONLY_TRACKER = "Members and history would be lost with the only tracker.";
 const ANSWERS = {
   yes: { text: "Yes", icon: "done", tone: "good" },
   soon: { text: "Soon", icon: "sync", tone: "moving" },
@@ -33,34 +33,6 @@ function withUnshared(durability) {
     return { ...durability, reason: `${durability.reason}, and ${reason}` };
   }
   return { ...durability, answer: "no", reason, next_step: "Share them under Files." };
-}
-
-const offerDevice = async (group) =>
-  (await isTabRecent()) &&
-  showPrompt({
-    title: `Help to keep ${group} online?`,
-    text: `This device then runs a tracker, which records members and versions, and stores no files. It must be in the same
-      network as the other trackers. Someone whose device already has a tracker must approve this.`,
-    yes: "Offer this device",
-    work: () => callAction("devices.offer_tracker", { group }),
-  });
-
-async function answerOffer(group, offer) {
-  if (!(await isTabRecent())) {
-    return;
-  }
-  const answer = await showPrompt({
-    title: `Let ${nameOf(offer)} keep ${group.name} online?`,
-    text: html`<strong>${offer.user} then has full control of all accounts and groups, as you do.</strong>
-      ${" "}Ask ${offer.user} whether the offer is theirs. With only two such devices, sync needs both, so add the third soon.`,
-    yes: "Approve and give full control",
-    other: isAdmin(group) && "Reject",
-    danger: true,
-  });
-  if (answer) {
-    const action = answer === true ? "devices.approve_tracker" : "devices.reject_tracker";
-    await callAction(action, { group: group.name, device: offer.peer_id });
-  }
 }
 
 /**
@@ -78,7 +50,7 @@ export function Safety({ group, files, hasUnshared }) {
     [changes, atRisk, isOpen],
     POLL_MS,
   );
-  const device = useQuery(isShown && "ui.device", {}, [changes, report?.tracker_offers], 0).data;
+  const device = useQuery(isShown && "ui.device", {}, [changes, report?.tracker_offers, isOpen], 0).data;
   const [run, outcome] = useActionWithOutcome();
   if (!isShown) {
     return null;
@@ -88,16 +60,27 @@ export function Safety({ group, files, hasUnshared }) {
   const ownOffer = offers.find((offer) => offer.peer_id === device.peer_id);
   const approveButton = (pending, approve) => html`<button class="small" key=${pending.peer_id}
     onClick=${() => run(approve)}>Approve ${nameOf(pending)}</button>`;
-  const offer = () => {
-    setOpen(false);
-    run(() => offerDevice(name));
+  const actionButton = (label, action) => {
+    const onClick = () => {
+      setOpen(false);
+      run(action);
+    };
+    return html`<div><button class="small" onClick=${onClick}>${label}</button></div>`;
   };
+  let button = null;
+  if (needsTracker && !device.is_operator && !ownOffer) {
+    button = actionButton("Use this device", () => offerDevice(name, report));
+  } else if (device?.is_operator && report?.home_trackers !== 1) {
+    button = actionButton("Stop using this device", stopTracker);
+  }
   const durability = report && (hasUnshared ? withUnshared(report.durability) : report.durability);
   const sentences = [
     error && `The safety of ${name} cannot be checked right now.`,
     report && DURABILITY[durability.answer],
+    report?.home_trackers === 1 && ONLY_TRACKER,
     report && AVAILABILITY[report.availability.answer],
     ownOffer && !ownOffer.is_approved && "This device's offer awaits approval.",
+    ownOffer?.is_approved && "This device is starting its tracker.",
   ];
   return html`<div class="safety" role="group" aria-label="Safety">
       <span class="words">${sentences.filter(Boolean).join(" ")}</span>
@@ -108,22 +91,23 @@ export function Safety({ group, files, hasUnshared }) {
         .filter((replica) => isAdmin(group) && !replica.accepted)
         .map((replica) => approveButton(replica, () => approveReplica(name, replica)))}
       ${(report || error) && html`<button class="small" onClick=${() => setOpen(true)}>Safety</button>`}</div>${outcome}
+    ${report?.offer_failure && html`<p class="note waiting" role="alert">This device's offer has failed. ${report.offer_failure}</p>`}
+    ${needsTracker && html`<${TrackerProposal} report=${report} device=${device}/>`}
     ${
       isOpen &&
       html`<${Dialog} title=${`Safety of ${name}`} onClose=${() => setOpen(false)}>
       ${error && html`<${ErrorNote} error=${error}/>`}
-      ${report && html`<${Answers} report=${{ ...report, durability }} onOffer=${needsTracker && !device.is_operator && !ownOffer && offer}/>`}<//>`
+      ${report && html`<${Answers} report=${{ ...report, durability }} button=${button}/>`}<//>`
     }`;
 }
 
-function Answers({ report: { durability, availability, replication, needs_tracker }, onOffer }) {
+function Answers({ report, button }) {
+  const { durability, availability, replication, needs_tracker } = report;
   return html`<ul class="checklist">
     <${Answer} ...${durability}>${durability.next_step.replace(/: trimaran .*/s, ".")}<//>
     <${Answer} ...${availability}>${
-      needs_tracker
-        ? "On each device that should help, open this dialog and choose “Use this device”. No files are stored twice."
-        : highlightCommands(availability.next_step)
-    }${onOffer && html`<div><button class="small" onClick=${onOffer}>Use this device</button></div>`}<//>
+      needs_tracker ? html`<${TrackerAdvice} report=${report}/>` : highlightCommands(availability.next_step)
+    }${button}<//>
     ${replication && html`<${Answer} ...${replication}>${highlightCommands(replication.next_step)}<//>`}</ul>`;
 }
 
