@@ -6,12 +6,14 @@ the loopback interface.
 
 from __future__ import annotations
 
+import ctypes
 import os
 import shutil
 import subprocess
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
+from pathlib import Path
 
 
 class Unavailable(Exception):
@@ -26,6 +28,14 @@ class Host:
 
 
 LOOPBACK = Host("loopback", "127.0.0.1")
+_CLONE_NEWNET = 0x40000000
+
+
+def enter(host: Host) -> None:
+    """Move the calling thread, and the threads and processes that it starts, to a host. Raises `Unavailable`."""
+    with Path(f"/run/netns/{host.name}").open() as namespace:
+        if ctypes.CDLL(None, use_errno=True).setns(namespace.fileno(), _CLONE_NEWNET):
+            raise Unavailable(f"setns: {os.strerror(ctypes.get_errno())}")
 
 
 def _ip(*words: str) -> None:

@@ -10,6 +10,7 @@ import itertools
 import os
 import shutil
 import subprocess
+import sys
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import replace
@@ -20,6 +21,7 @@ from testkit.network.delay_line import delay_line
 from testkit.network.routers import port_mapping_service, run_on
 from testkit.network_namespaces import Host, Unavailable
 from testkit.processes import Process, wait_until
+from trimaran.network.dht import PUBLIC_NODES
 
 _RULES: Final = """
 table ip nat {{
@@ -72,9 +74,16 @@ class Internet(ExitStack):
         self._add_lan(self.backbone, "11.77.0")
         run_on(self.backbone, "ip addr add 2a00:77::1/64 dev lan")
 
-    def host(self, router: Host | None = None) -> Host:
+    def host(self, router: Host | None = None, last_octet: int | None = None) -> Host:
         """Create a host in a router's LAN, or a public one, which has IPv6 too."""
-        host, router = self._namespace(), router or self.backbone
+        return self._plug(self._namespace(), router or self.backbone, last_octet)
+
+    def move(self, host: Host, router: Host, last_octet: int | None = None) -> Host:
+        """Carry a host into another LAN. Its connections are not closed, but carry nothing more."""
+        run_on(host, "ip link delete eth0")
+        return self._plug(host, router, last_octet)
+
+    def _plug(self, host: Host, router: Host, last_octet: int | None) -> Host:
         if self.delay_seconds and router is self.backbone:
             self.enter_context(delay_line(host.name, f"{host.name}x", self.delay_seconds))
             subprocess.run(["ip", "link", "set", host.name, "netns", router.name], check=True)
@@ -84,15 +93,15 @@ class Internet(ExitStack):
         else:
             run_on(router, f"ip link add {host.name} type veth peer name eth0 netns {host.name}")
         run_on(router, f"ip link set {host.name} master lan up")
-        host = self.renumber(host, router)
+        host = self.renumber(host, router, last_octet)
         if router is self.backbone:
             run_on(host, f"ip addr add {ipv6_address(host)}/64 dev eth0; ip route add ::/0 via 2a00:77::1")
         return host
 
-    def renumber(self, host: Host, router: Host) -> Host:
-        """Give a host an unused address, as DHCP might."""
+    def renumber(self, host: Host, router: Host, last_octet: int | None = None) -> Host:
+        """Give a host an unused address, as DHCP might, or the one with this last octet."""
         subnet = self._subnets[router.name]
-        address = f"{subnet}.{next(self._last_octets)}"
+        address = f"{subnet}.{last_octet or next(self._last_octets)}"
         run_on(host, f"ip link set eth0 up; ip -4 addr flush dev eth0; ip addr add {address}/24 dev eth0")
         run_on(host, f"ip route add default via {subnet}.1")
         return replace(host, address=address)
@@ -152,6 +161,16 @@ class Internet(ExitStack):
         (folder / "hosts").write_text("".join(["127.0.0.1 localhost\n", *lines]))
         # The fork server would enter the namespace without mounting the file, and does not recognize this prefix.
         return replace(host, prefix=("env", *host.prefix))
+
+    def dht(self) -> tuple[dict[str, list[str]], Process]:
+        """Run a private BitTorrent DHT. Return the names for `set_hosts`, and the process, which prints each packet."""
+        host = self.host()
+        ports = sorted({*(port for _, port in PUBLIC_NODES), *range(6882, 6890)})
+        command = [sys.executable, "-m", "testkit.network.dht_nodes", host.address, *map(str, ports)]
+        nodes = Process(command, self.folder / "dht.log", prefix=host.prefix)
+        self.callback(nodes.kill)
+        wait_until(lambda: "ready" in nodes.output(), 120, "the DHT nodes know each other", [nodes])
+        return {name: [host.address] for name, _ in PUBLIC_NODES}, nodes
 
     def allow_only_tls(self, router: Host, server: Host) -> None:
         """Let a LAN reach only port 443 of a server, with connections that begin with a TLS ClientHello."""

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import pytest
 
+from cluster.node.data_folder import DataFolder
 from testkit.network.internet import Internet, forward_port
+from testkit.network.laptops import WAIT_SECONDS, Laptop, LaptopTeam
 from testkit.network.remote_team import RemoteTeam, person_on, share_random_file, transfer
 from testkit.processes import wait_until
 from testkit.upgrades.releases import Installation
+from trimaran.home import tracker_folder
 
 
 @pytest.mark.parametrize(
@@ -67,3 +70,58 @@ def test_an_earlier_release_learns_that_its_relay_quota_is_used_up(
     share_random_file(ben, "model", 100)
     ana.run("netcheck", "ben")
     wait_until(lambda: "quota" in ben.answer("status")["reachability"], 60, "status names the quota")
+
+
+def has_home_timers(laptop: Laptop) -> bool:
+    return "timers for homes" in (tracker_folder(laptop.person.home) / "tracker.log").read_text()
+
+
+@pytest.mark.long
+@pytest.mark.timeout(900)
+def test_an_office_of_mixed_trackers_works_as_before_and_travels_once_upgraded(
+    internet: Internet, released: Installation
+) -> None:
+    team, office = LaptopTeam(internet, python=released.python), internet.upnp_router()
+    ana = team.add("ana", office, maps_port=False)
+    team.python = None
+    ben, cho = (team.add(name, office, maps_port=False) for name in ("ben", "cho"))
+    for laptop in (ben, cho):
+        team.add_trackers(laptop)
+    for closed in (ben, ana):
+        team.close_lid(closed)
+        team.check_sync(*(laptop for laptop in team.laptops if laptop is not closed))
+        team.open_lid(closed)
+    # The new trackers must find the old one, and it them, after all addresses have changed.
+    team.close_lid(cho)
+    for laptop in team.laptops:
+        team.go_home(laptop)
+    team.check_sync(ana, ben)
+    team.open_lid(cho)
+    assert not any(map(has_home_timers, team.laptops))
+
+    ana.answer("stop")
+    ana.person.python = None
+    ana.answer("start")
+    wait_until(lambda: all(map(has_home_timers, team.laptops)), WAIT_SECONDS, "all have the timers for homes")
+    ben.answer("config", "map_port", "true")
+    wait_until(
+        lambda: f"{office.address}:" in str(DataFolder(tracker_folder(ana.person.home)).address_book()),
+        WAIT_SECONDS,
+        "Ana knows Ben's public address",
+    )
+    team.close_lid(cho)
+    team.go_to_cafe(ana)
+    team.check_sync(ana, ben)
+
+
+@pytest.mark.long
+def test_an_offer_from_another_network_is_refused_while_the_tracker_is_older(
+    internet: Internet, released: Installation
+) -> None:
+    team = LaptopTeam(internet, python=released.python)
+    ana = team.add("ana", router := internet.router(), maps_port=False)
+    forward_port(router, 7000, ana.person.host)
+    ben = person_on(internet, "ben", internet.host(internet.router()))
+    invite = ana.answer("invite", "create", "crew")["link"]
+    ben.answer("join", invite, "--name", "ben", "--trackers", f"{router.address}:7000")
+    assert "needs them all in one" in ben.rejection("cluster", "offer", "crew")[1]

@@ -4,28 +4,38 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from testkit.browser import assert_accessible, running_browser, take_screenshot
-from testkit.browser_steps import click, join_and_sync, record_clicks, share_folder, start_team
+from testkit.browser_steps import click, create_invite, join_and_sync, record_clicks, share_folder, start_team
+from testkit.cli_users import Person
 from testkit.files import arrives, write
 from testkit.network.internet import Internet
+from testkit.network.laptops import WAIT_SECONDS, Laptop, LaptopTeam
 from testkit.network.remote_team import person_on
 from testkit.network.routers import run_on
 from testkit.network_namespaces import Host
+from testkit.processes import wait_until
 from trimaran.home import DAEMON_LOG
 
 
 @asynccontextmanager
 async def at_home(internet: Internet, name: str, router: Host) -> AsyncIterator[tuple[Any, Path]]:
     """Run `trimaran ui` on a new laptop behind a router. Yield the page that it opens, and the user's home directory."""
-    laptop, files = internet.host(router), internet.folder / f"{name}.user"
+    async with web_ui_of(person_on(internet, name, internet.host(router))) as page_and_files:
+        yield page_and_files
+
+
+@asynccontextmanager
+async def web_ui_of(person: Person) -> AsyncIterator[tuple[Any, Path]]:
+    files = person.home.with_suffix(".user")
     files.mkdir()
-    person = person_on(internet, name, laptop)
     person.variables.update(HOME=str(files), XDG_CONFIG_HOME="")
-    async with running_browser(internet.folder, laptop) as browser:
+    async with running_browser(person.home.parent, person.host) as browser:
         yield await browser.open(person.answer("ui", "--print")["address"]), files
 
 
@@ -89,3 +99,76 @@ async def test_the_switch_says_that_a_router_has_opened_no_port(internet: Intern
         await assert_accessible(anas)
         await click(anas, "Create invite")
         await anas.get_by_text("This invite works only in your own network").wait_for()
+
+
+async def allow_connections(page: Any) -> None:
+    await page.get_by_role("switch", name="Allow connections from other networks").check()
+    await page.get_by_text("Your router lets others reach this device.").wait_for()
+    await page.get_by_text("publishes that address in the BitTorrent network").wait_for()
+
+
+async def exchange_edits(folders: dict[Laptop, Path], *laptops: Laptop) -> None:
+    names = [f"{laptop.name} to {len(laptops)}.txt" for laptop in laptops]
+    for laptop, name in zip(laptops, names, strict=True):
+        write(folders[laptop], {name: name})
+    paths = [folders[laptop] / name for laptop in laptops for name in names]
+    await asyncio.to_thread(
+        wait_until, lambda: all(map(Path.exists, paths)), WAIT_SECONDS, "the edits arrive"
+    )
+
+
+@pytest.mark.timeout(900)
+async def test_three_homes_form_a_cluster_and_one_laptop_travels(internet: Internet) -> None:
+    team = LaptopTeam(internet)
+    ana, ben, cho = map(team.new_laptop, ("ana", "ben", "cho"))
+    async with AsyncExitStack() as browsers:
+        pages, folders = {}, {}
+        for laptop in team.laptops:
+            pages[laptop], files = await browsers.enter_async_context(web_ui_of(laptop.person))
+            folders[laptop] = files / ("Campaign" if laptop is ana else "Trimaran/crew/Campaign")
+        anas = pages[ana]
+        write(folders[ana], {"brief.txt": "first"})
+        await start_team(anas, "ana", "crew")
+        await share_folder(anas, folders[ana])
+        await click(anas, "Invite")
+        await allow_connections(anas)
+        await anas.keyboard.press("Escape")
+
+        await join_and_sync(pages[ben], "ben", await create_invite(anas))
+        await anas.get_by_text("Members and history would be lost with the only tracker.").wait_for()
+        await click(anas, "Safety")
+        await anas.get_by_text(
+            "a second tracker lets one of them travel, but sync then needs both"
+        ).wait_for()
+        await anas.keyboard.press("Escape")
+        proposal = anas.get_by_role("region", name="Add trackers")
+        assert not await proposal.count()
+
+        await join_and_sync(pages[cho], "cho", await create_invite(anas))
+        await click(proposal, "Show me how")
+        for words in ("On ben/ben and cho/cho", "full control", "Two of the three must then be on"):
+            await anas.get_by_role("dialog").get_by_text(words).wait_for()
+        await assert_accessible(anas)
+        await take_screenshot(anas, "add-trackers")
+        await click(anas, "Got it")
+        await anas.reload()
+        await anas.get_by_text("Sync may pause if a device is off.").wait_for()
+        assert not await proposal.count() and not await pages[ben].get_by_text("Show me how").count()
+
+        for laptop in (ben, cho):
+            await click(pages[laptop], "Safety", "Use this device")
+            await allow_connections(pages[laptop])
+            await assert_accessible(pages[laptop])
+            await click(pages[laptop], "Offer this device")
+            await click(anas, f"Approve {laptop.name}/{laptop.name}", "Approve and give full control")
+        for page in pages.values():
+            await page.get_by_text("Sync continues if a device is off.").wait_for(timeout=WAIT_SECONDS * 1000)
+
+        team.go_to_cafe(ana)
+        team.close_lid(cho)
+        await exchange_edits(folders, ana, ben)
+
+        team.open_lid(cho)
+        await exchange_edits(folders, ana, ben, cho)
+        await click(pages[cho], "Safety", "Stop using this device", "Stop the tracker")
+        await pages[cho].get_by_text("This device no longer runs a tracker.").wait_for()

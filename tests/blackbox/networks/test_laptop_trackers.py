@@ -139,13 +139,12 @@ def test_the_tracker_moves_to_a_server_behind_one_to_one_nat(internet: Internet)
     attempt = server.run("cluster", "take-over", link)
     assert "address is private" in attempt.stderr and "config advertise" in attempt.stderr
     server.answer("config", "advertise", f"{cloud.address}:7300")
-    forward_port(cloud, 7000, server.host)
     assert (
-        f"at {cloud.address}:7100. Nothing was changed" in server.rejection("cluster", "take-over", link)[1]
+        f"at {cloud.address}:7000. Nothing was changed" in server.rejection("cluster", "take-over", link)[1]
     )
     assert not (server.home / "tracker").exists() and len(ana.answer("device", "list")) == 1
 
-    for port in (7100, 7300):
+    for port in (7000, 7300):
         forward_port(cloud, port, server.host)
     assert server.answer("cluster", "take-over", link)["addresses"][0] == f"https://{cloud.address}:7000"
     check_sync_without_the_laptop(ana, server, ben)
@@ -160,8 +159,7 @@ def test_the_tracker_moves_to_a_name_whose_address_then_changes(internet: Intern
 
     ana, ben = laptop_with_a_remote_member(internet, with_dns)
     nas = person_on(internet, "nas", with_dns(internet.host(router)))
-    for port in (7000, 7100):
-        forward_port(router, port, nas.host)
+    forward_port(router, 7000, nas.host)
     nas.answer("config", "advertise", "nas.example:7300")
     nas.answer("cluster", "take-over", ana.answer("invite", "create", "--tracker")["link"])
     wait_until((ana.home / "tracker-moved").exists, 60, "the old tracker has stopped")
@@ -209,4 +207,6 @@ def test_a_tracker_is_not_shown_as_ready_if_another_has_its_address(internet: In
     run_on(ben.host, "ip addr flush dev eth0")
     run_on(cho.host, f"ip addr add {ben.host.address}/24 dev eth0")
     run_on(ana.host, "ip neigh flush all")
-    assert "may fail: NO" in ana.run("cluster", "status").stdout
+    wait_until(
+        lambda: "may fail: NO" in ana.run("cluster", "status").stdout, 120, "the link to Ben times out"
+    )
