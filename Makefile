@@ -95,6 +95,7 @@ campaign.soak = $(BIN)/python -m chaos_tests.run long --seconds 3600
 campaign.downloads = $(BIN)/python -m chaos_tests.downloads.campaign
 campaign.folders = $(BIN)/python -m chaos_tests.folders.campaign
 campaign.week = $(BIN)/python -m chaos_tests.folders.week
+campaign.travel = $(BIN)/python -m chaos_tests.travel
 campaign.year = $(BIN)/python -m chaos_tests.replication.year
 campaign.disasters = $(BIN)/python -m chaos_tests.replication.disasters
 campaign.fleet-rollout = $(BIN)/python -m chaos_tests.fleet_rollout
@@ -110,6 +111,7 @@ bench: $(VENV)/.test-tools ## Run the benchmarks (about two hours; see docs/benc
 	$(BIN)/python -m benchmarks.goals $(if $(FULL),--rounds 5)
 	$(BIN)/python -m benchmarks.two_way
 	$(BIN)/python -m benchmarks.laptop
+	$(BIN)/python -m benchmarks.travel
 	$(BIN)/python -m benchmarks.report
 	$(BIN)/python -m benchmarks.swarm $(if $(FULL),--full)
 	$(BIN)/python -m benchmarks.versions

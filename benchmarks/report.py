@@ -35,6 +35,11 @@ TITLES = {
         "idle": "10,000 unchanged files",
     },
     "laptop": {"commands": "`ls` from a terminal, without `start`", "idle": "A home's only tracker, idle"},
+    "travel": {
+        "bad-network": "800 ms round trips and 5 % loss",
+        "lid": "The leader's lid closes",
+        "idle": "Idle",
+    },
 }
 DOWNLOADS = ("one-file", "folder", "real-files")  # The scenarios of the summary.
 PICTURE = "pictures/benchmarks-downloads.svg"

@@ -56,6 +56,7 @@ from chaos_tests.trackers.api_client import Api
 from chaos_tests.trackers.tracker_cluster import TrackerCluster
 from chaos_tests.workload import users
 from chaos_tests.workload.users import Workload
+from testkit.network_namespaces import Unavailable
 from testkit.peers.processes import PASSWORD
 
 MODELS: dict[str, tuple[linearizability.State, linearizability.Step]] = {
@@ -372,7 +373,7 @@ def main() -> int:
                 network.enter()
                 make_cluster = partial(packet_loss.NamespaceCluster, network)
                 history, verdicts, missing = shutdown.run(run(profile, seed, out, make_cluster=make_cluster))
-        except packet_loss.Unavailable as reason:
+        except Unavailable as reason:
             print(f"SKIPPED: {reason}")
             return 0
     else:

@@ -103,6 +103,11 @@ def test_the_cost_on_a_laptop_is_measured_beside_syncthing(tmp_path: Path) -> No
 
 
 @pytest.mark.long
+def test_trackers_in_homes_are_measured(tmp_path: Path) -> None:
+    assert output_of(tmp_path, "benchmarks.travel --scale 0.02 --rounds 1 --keep=").count("'verdict'") == 7
+
+
+@pytest.mark.long
 def test_the_same_peers_download_again(tmp_path: Path) -> None:
     assert "median" in output_of(tmp_path, "benchmarks.rounds --mib 1 --leechers 1 --rounds 2")
 
