@@ -101,10 +101,11 @@ class DhtAnnouncer:
             if peer.login_key and peer_id != own_peer_id and not (has_quorum and peer_id in state.leases)
         ]
         devices.sort(key=lambda item: (item[0] not in state.leases, -item[1].last_seen_ms))
-        team = [(peer_id, peer) for peer_id, peer in devices if service.may_locate_trackers(peer_id)]
+        team = service.team()
+        devices = [(peer_id, peer) for peer_id, peer in devices if team.has_device(peer_id)]
         return [
             discovery_key(row.secret, peer_id, peer.login_key)
-            for peer_id, peer in in_turns(state, team, DEVICES_MAX)
+            for peer_id, peer in in_turns(state, devices, DEVICES_MAX)
         ]
 
     async def _announce(self, info_hash: bytes, url: str) -> None:

@@ -169,17 +169,17 @@ class AddressMonitor:
         notified: set[str] = set()
         while True:
             is_recent = loop.time() < old_leases_expired_at
-            state = service.state
+            state, team = service.state, service.team()
             due = [
                 (peer_id, peer)
                 for peer_id, peer in state.peers.items()
                 if peer.addresses and peer_id not in notified and (is_recent or peer_id not in state.leases)
             ]
+            due = [(peer_id, peer) for peer_id, peer in due if team.has_device(peer_id)]
             if due and not service.consensus.status().has_clone:
-                batch = [item for item in fair_sample(state, due) if service.may_locate_trackers(item[0])]
                 # The certificate is being replaced or is temporarily unreadable.
                 with suppress(CertificateError):
-                    notified.update(await self._notify(batch))
+                    notified.update(await self._notify(fair_sample(state, due)))
             await asyncio.sleep(NOTIFY_SECONDS if is_recent else NOTIFY_LATER_SECONDS)
 
     async def _notify(self, peers: list[tuple[str, Peer]]) -> list[str]:

@@ -98,28 +98,39 @@ def put_discovery_secret(state: State, command: PutDiscoverySecret, draft: Draft
         state.discovery_secrets.put(DISCOVERY_SECRET, new)
 
 
-def may_locate_trackers(state: State, peer_id: str, node_ids: Iterable[str]) -> bool:
-    """Return whether a device may learn where the nodes in homes are, which tells where their owners are.
+class Team:
+    """The users whose devices may learn where the nodes in homes are, which tells where their owners are.
 
-    That is for the *team*: the members of the groups of those owners, and whoever shares a group with such a member.
-    A removed member keeps the account and can create groups, but is outside the team.
+    They are the members of the groups of those owners, and whoever shares a group with such a member. A removed member
+    keeps the account and can create groups, but is outside the team.
+
+    An instance remembers the groups that it has examined, so discard it when the state may have changed.
     """
-    peer = state.peers.get(peer_id)
-    if peer is None or not (peer.login_revision or state.access_key(peer.user)):
-        return False
-    owners = {device.user for node_id in node_ids if (device := state.tracker_devices.get(node_id))}
-    if not owners or peer.user in owners:
-        return True
-    team_groups = {group for owner in owners for group in _groups_of(state, owner)}
-    groups = _groups_of(state, peer.user)
-    if groups & team_groups:
-        return True
-    colleagues = {user for group in groups for user in state.human_members(group)}
-    return any(_groups_of(state, colleague) & team_groups for colleague in colleagues)
 
+    def __init__(self, state: State, node_ids: Iterable[str]) -> None:
+        self._state = state
+        self._owners = {device.user for node_id in node_ids if (device := state.tracker_devices.get(node_id))}
+        self._owners_groups = {group for owner in self._owners for group in self._groups_of(owner)}
+        self._is_team_group = dict.fromkeys(self._owners_groups, True)
 
-def _groups_of(state: State, user: str) -> set[str]:
-    return {group for group in state.groups_by_user.get(user, ()) if state.members.get(group, user)}
+    def has_device(self, peer_id: str) -> bool:
+        peer = self._state.peers.get(peer_id)
+        if peer is None or not (peer.login_revision or self._state.access_key(peer.user)):
+            return False
+        if not self._owners or peer.user in self._owners:
+            return True
+        return any(map(self._has_group, self._groups_of(peer.user)))
+
+    def _has_group(self, group: str) -> bool:
+        if group not in self._is_team_group:
+            self._is_team_group[group] = any(
+                self._groups_of(user) & self._owners_groups for user in self._state.human_members(group)
+            )
+        return self._is_team_group[group]
+
+    def _groups_of(self, user: str) -> set[str]:
+        state = self._state
+        return {group for group in state.groups_by_user.get(user, ()) if state.members.get(group, user)}
 
 
 def nodes_with_permissions(state: State) -> set[str]:

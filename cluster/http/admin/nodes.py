@@ -50,7 +50,7 @@ def _team_device(service: Service, request: Request) -> LoginClaims | None:
         login = with_user(service.state, presented_login(request.http_request))
     except ProblemError:
         return None
-    return login if service.is_logged_in(login) and service.may_locate_trackers(login.peer_id) else None
+    return login if service.is_logged_in(login) and service.team().has_device(login.peer_id) else None
 
 
 def _is_operator_or_node(service: Service, request: Request) -> bool:
@@ -142,7 +142,7 @@ async def check_team_device(
 ) -> t.TeamDeviceResponse:
     # A caller outside the team learns nothing about the other device.
     return t.TeamDeviceResponse(
-        is_in_team=all(map(service.may_locate_trackers, (request.login.peer_id, args.id)))
+        is_in_team=all(map(service.team().has_device, (request.login.peer_id, args.id)))
     )
 
 
