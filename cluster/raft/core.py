@@ -302,8 +302,8 @@ class RaftCore:
             return
         self._resume_ticks()
         self._connected[node_id] = self._heard_at[node_id] = self.runtime.now()
-        if self.membership.notify_if_removed(node_id):
-            return  # That node is no longer a member, and has just been told so.
+        if self.membership.turn_away_if_removed(node_id) or self.membership.notify_if_removed(node_id):
+            return
         self._introduce(node_id)
         self._start_replication(node_id)
 
@@ -357,7 +357,7 @@ class RaftCore:
 
     def on_message(self, node_id: str, message: Message) -> None:
         """Dispatch a message to its handler, unless the sender or this node is currently barred from taking part."""
-        if self.state.stopped or self.membership.is_removed:
+        if self.state.stopped or self.membership.is_removed or self.membership.turn_away_if_removed(node_id):
             return
         if self.processes.may_be_clone and not isinstance(message, messages.Introduction | messages.Removed):
             return

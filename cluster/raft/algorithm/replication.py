@@ -220,7 +220,7 @@ class Replication:
         Once another follower has these entries, the cluster is as safe as with any lagging follower.
         """
         progress = self._state.progress.get(node_id)
-        if not self._state.is_leader or progress is None or last_index >= progress.match_index:
+        if not self._state.is_leader or progress is None or not 0 <= last_index < progress.match_index:
             return
         log.warning(
             "node %s lost the acknowledged entries %d to %d, resending them: its data folder was restored from an "

@@ -17,7 +17,7 @@ class MemberConnections:
     def __init__(self, connections: Connections, state: RaftState) -> None:
         self._connections = connections
         self._state = state
-        # The nodes being dialled, by id, with their configured addresses. Includes those in `_leaving`.
+        # The nodes being dialled, by id, with their configured addresses. Former members stay for a moment.
         self._dialled: dict[str, NodeInfo] = {}
         self._leaving: set[str] = set()  # Former members whose connections will be closed shortly.
         # Addresses from `tracker run --peers`, by node id, for nodes that have moved.
@@ -36,9 +36,13 @@ class MemberConnections:
                 self._connections.dial(self._with_address_override(node))
             self._dialled[node_id] = node
             self._leaving.discard(node_id)
-        for node_id in sorted(self._dialled.keys() - members.keys() - self._leaving):
+        for node_id in sorted(self._dialled.keys() - members.keys()):
+            self.hang_up_soon(node_id)
+
+    def hang_up_soon(self, node_id: str) -> None:
+        """Disconnect a node that is no member, after a delay in which it can be notified of its removal."""
+        if node_id not in self._leaving:
             self._leaving.add(node_id)
-            # The delay gives the leader time to notify the node of its removal.
             self._state.runtime.call_later(_HANG_UP_SECONDS, partial(self._hang_up, node_id))
 
     def _with_address_override(self, node: NodeInfo) -> NodeInfo:
@@ -55,5 +59,5 @@ class MemberConnections:
     def _hang_up(self, node_id: str) -> None:
         if node_id in self._leaving:  # The node may have been added again in the meantime.
             self._leaving.discard(node_id)
-            del self._dialled[node_id]
+            self._dialled.pop(node_id, None)
             self._connections.disconnect(node_id)

@@ -129,10 +129,15 @@ class Membership:
             self._update_connections()
 
     def _may_connect(self) -> Iterator[NodeInfo]:
-        current = self.current
-        yield from current.members
-        yield from current.removed  # Removed nodes may connect so that they can be notified.
+        yield from self.current.members
+        yield from self._removed_nodes()  # They may connect so that they can be notified.
         yield from self._introduced_members()
+
+    def _removed_nodes(self) -> Iterator[NodeInfo]:
+        """Yield the removed nodes, except those whose id another member has announced as in use again."""
+        for node in self.current.removed:
+            if all(member.node_id != node.node_id for member in self._introduced_members()):
+                yield node
 
     def _introduced_members(self) -> tuple[NodeInfo, ...]:
         """Return the members that another member announced, unless this node's log has caught up since."""
@@ -156,6 +161,19 @@ class Membership:
         if self.current_index <= self._state.commit_index:
             self._notified.add(node_id)
             self._state.host.send(node_id, Removed(self.current_index))
+        return True
+
+    def turn_away_if_removed(self, node_id: str) -> bool:
+        """Return whether a node's removal is committed, and if so, notify it and close its connections.
+
+        Its key may have been stolen, so nothing that it sends may have an effect. Until the removal is committed, the
+        node can still become the leader and overwrite it.
+        """
+        is_removed = any(node.node_id == node_id for node in self._removed_nodes())
+        if not is_removed or not self.at(self._state.commit_index).is_removed(node_id):
+            return False
+        self.notify_if_removed(node_id)
+        self.connections.hang_up_soon(node_id)
         return True
 
     def notify_removed_nodes(self) -> None:

@@ -1,10 +1,24 @@
 """Membership changes. A node that rejoins with its old id and a new key inherits nothing from its predecessor."""
 
+import msgspec
+import pytest
 from lone_node import LoneNode, entry, info
 
+from chaos_tests.simulation.state_machine import encode_command
 from cluster.consensus import NodeInfo
 from cluster.raft.entries import Configuration, encode_configuration
-from cluster.raft.messages import Ack, AppendEntries, ControlRequest, ControlResponse, Introduction, Removed
+from cluster.raft.messages import (
+    Ack,
+    AppendEntries,
+    ControlRequest,
+    ControlResponse,
+    Forward,
+    Introduction,
+    ReadIndex,
+    Removed,
+    RequestVote,
+    SnapshotChunk,
+)
 
 REINSTALLED = NodeInfo("n3", "n3:1", "http://n3", "another key")
 
@@ -109,3 +123,52 @@ def test_node_removed_twice_is_notified_twice() -> None:
     node.sent = [item for item in node.sent if isinstance(item[1], AppendEntries)]
     assert change(node, "remove", REINSTALLED) == [("done", "")]
     assert [to for to, message in node.sent if isinstance(message, Removed)] == ["n3"]
+
+
+@pytest.mark.parametrize("has_restarted", [False, True])
+def test_removed_node_is_only_told_so(has_restarted: bool) -> None:
+    node = leader_of_three()
+    change(node, "remove", info(3))
+    node.propose(encode_command(("put", "r1", "k", "v")))  # The next write saves the commit index.
+    node.advance(1.1)
+    if has_restarted:
+        node.power_cycle()
+    state = node.core.state
+    term, last_index = state.term, state.last_index
+    node.sent.clear()
+    node.connections.clear()
+
+    node.connect("n3")
+    for message in (
+        ControlRequest(1, "add", msgspec.msgpack.encode(info(4)), 5.0),
+        Forward(term, 1, 1, [encode_command(("put", "r2", "k", "v"))]),
+        ReadIndex(term, 1),
+        RequestVote(term + 1, 99, term),
+        AppendEntries(term + 1, 1, last_index, term, [entry(last_index + 1, term + 1)], 5.0, 0.0),
+        SnapshotChunk(term + 1, 99, term, b"", 1, b"", 0, b"", 0, 0.0),
+    ):
+        node.receive("n3", message)
+        node.advance(0.01)
+    assert (state.term, state.last_index, node.fatal) == (term, last_index, [])
+    assert {type(message) for to, message in node.sent if to == "n3"} == {Removed}
+    node.advance(1.1)
+    assert ("disconnect", "n3") in node.connections
+
+
+def test_node_whose_removal_is_uncommitted_can_overwrite_it_as_leader() -> None:
+    node = leader_of_three()
+    state = node.core.state
+    term, last_index = state.term, state.last_index
+    node.core.changes.remove("n3", node.runtime.now() + 5, lambda *_: None)
+    node.advance(0.05)
+    assert node.core.membership.current.is_removed("n3")
+    node.append([entry(last_index + 1, term + 1)], term=term + 1, previous=(last_index, term), sender="n3")
+    node.advance(0.05)
+    assert node.core.membership.current.find("n3") == info(3)
+
+
+def test_introduction_without_a_last_index_does_not_rewind() -> None:
+    node = leader_of_three()
+    node.receive("n3", Introduction(0, encode_configuration(Configuration(())), incarnation=7))
+    node.advance(0.3)
+    assert (node.fatal, node.core.state.match_index("n3")) == ([], node.core.state.last_index)
