@@ -79,11 +79,11 @@ class TeamDeviceResponse(ApiResponse):
     is_in_team: bool
 
 
-@Route("GET", "/v1/team-devices/{id}", allows_keys=True)
+@Route("GET", "/v1/team-devices/{device}", allows_keys=True)
 class CheckTeamDevice(Operation[TeamDeviceResponse]):
     """Check whether the device with this peer id may learn where the nodes in homes are."""
 
-    id: str
+    device: str
 
 
 @Route("GET", "/v1/cluster/nodes", Access.OPERATOR, needs_quorum=False)

@@ -142,7 +142,7 @@ async def check_team_device(
 ) -> t.TeamDeviceResponse:
     # A caller outside the team learns nothing about the other device.
     return t.TeamDeviceResponse(
-        is_in_team=all(map(service.team().has_device, (request.login.peer_id, args.id)))
+        is_in_team=all(map(service.team().has_device, (request.login.peer_id, args.device)))
     )
 
 

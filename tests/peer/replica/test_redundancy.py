@@ -315,6 +315,8 @@ async def test_the_advice_names_the_only_complete_copy_while_it_is_offline(crew:
 
 
 async def test_a_device_withdraws_its_tracker_offer_from_all_groups(crew: Crew) -> None:
+    for node in crew.trackers.nodes:  # Like trackers in homes, they then need no Raft port.
+        node.service.addresses = [node.url]
     await crew.start("ben")
 
     def offer_and_withdraw(client: Client) -> None:

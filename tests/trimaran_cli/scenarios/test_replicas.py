@@ -77,7 +77,7 @@ def test_three_devices_tolerate_the_loss_of_any_one(person: Callable[[str], Pers
     )
 
     # Ben's tracker has no operator certificate yet. Dan's home is on Cho's device.
-    wait_until(lambda: "tracker anas-1 at" in redundancy(ben), 60, "the lost tracker is named")
+    wait_until(lambda: "tracker anas-1 is offline" in redundancy(ben), 60, "the lost tracker is named")
     assert ben.rejection("device", "lost", "bens")[0] == Exit.CONFLICT
     old_ca = (ben.home / "tracker/ca/ca.key").read_bytes()
     lost = ben.answer("device", "lost", "ana/anas")
