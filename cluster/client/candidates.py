@@ -63,6 +63,7 @@ class Candidates:
         self._jitter = jitter
         self._by_url = {url: Candidate(url, is_configured=True) for url in urls}
         self._is_spread = False
+        self.avoided: frozenset[str] = frozenset()  # URLs that are tried only if there is no other.
         self.node_count: int | None = None  # The cluster's size, or None until a status has reported it.
         self._recent_seconds = deque([0.0, 0.0], maxlen=2)  # The durations of the last two attempts.
 
@@ -93,6 +94,9 @@ class Candidates:
     def urls(self) -> list[str]:
         return list(self._by_url)
 
+    def usable_urls(self) -> list[str]:
+        return [url for url in self._by_url if url not in self.avoided] or self.urls()
+
     def add_configured(self, urls: Iterable[str]) -> None:
         """Put these trackers first, and keep them. A tracker that is already known keeps its circuit breaker."""
         first = {url: self._by_url.get(url) or Candidate(url, is_configured=True) for url in urls}
@@ -120,9 +124,8 @@ class Candidates:
             self.shuffle()  # Assigns a tiebreak to the new trackers only.
 
     def ranked(self, now: float) -> list[str]:
-        """Return all tracker URLs in the order in which to try them."""
-        ranked = sorted(self._by_url.values(), key=lambda candidate: candidate.rank(now))
-        return [candidate.url for candidate in ranked]
+        """Return the usable URLs in the order in which to try them."""
+        return sorted(self.usable_urls(), key=lambda url: self._by_url[url].rank(now))
 
     def record_success(self, url: str) -> None:
         """Record a success, which closes the tracker's circuit."""

@@ -17,7 +17,7 @@ from typing import TypeVar
 from cluster.client.client import TrackerClient
 from cluster.client.latest_position import LatestPosition
 from peer.errors import not_signed_in_error
-from peer.home.home import Home, discovered_trackers
+from peer.home.home import Home, discovered_trackers, former_tracker_urls
 from peer.home.identity import SignIn, load_sign_in
 from peer.home.pending_writes import PendingWrites
 from peer.home.saved_login import load_login
@@ -90,4 +90,5 @@ async def tracker_client(
         discovered=discovered_trackers(settings.home, settings.trackers),
         position=LatestPosition(position),
     ) as client:
+        client.avoid(former_tracker_urls(settings.home))
         yield client

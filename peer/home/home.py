@@ -45,6 +45,7 @@ from state_machine.schema.names import ANY_KEY, is_key_user, name_error
 from trimaran.errors import ConflictError, UsageError
 from trimaran.home import HOME_FORMAT, SIGN_IN_FILE, STATE_FILE, has_tracker
 from trimaran.key_directories import make_key_directory
+from trimaran.network.addresses import is_local_url
 from trimaran.stored_format import MigrationSteps
 from trimaran.structs import FrozenStruct
 from trimaran.system import locks
@@ -188,13 +189,22 @@ class HomeCluster(FrozenStruct):
     # The last tracker to respond is embedded in a member's home, so its address may change.
     is_in_a_home: bool = False
     discovery_key: str = ""  # With this key, the device finds the trackers in the DHT.
+    # Public URLs that left the membership with a node in a home. A call would tell its owner where this device is.
+    former_node_urls: tuple[str, ...] = ()
 
     def succeeding(self, previous: HomeCluster) -> HomeCluster:
-        """Return this record with the keys of the nodes that only the previous one has, and its discovery key if needed."""
-        former_keys = {*previous.former_node_keys, *previous.node_keys} - set(self.node_keys)
+        """Return this record with what the previous one knows about removed nodes, and its discovery key if needed."""
+        removed_keys = set(previous.node_keys) - set(self.node_keys)
+        former_keys = {*previous.former_node_keys, *removed_keys} - set(self.node_keys)
+        former_urls = set(previous.former_node_urls)
+        # Only a complete status from a node with a quorum has a discovery key. A new tracker that knows no public
+        # address may have inherited the port that was forwarded to the old one.
+        if removed_keys and self.discovery_key and not all(map(is_local_url, self.node_urls)):
+            former_urls.update(url for url in previous.node_urls if not is_local_url(url))
         return msgspec.structs.replace(
             self,
             former_node_keys=tuple(sorted(former_keys)),
+            former_node_urls=tuple(sorted(former_urls - set(self.node_urls))),
             discovery_key=self.discovery_key or previous.discovery_key,
         )
 
@@ -273,3 +283,9 @@ def discovered_trackers(home: Path, trackers: Sequence[str]) -> tuple[str, ...]:
     """Return all trackers that are saved for the cluster to which `trackers` belong."""
     cluster = home_cluster(home, trackers)
     return cluster.trackers if cluster is not None else ()
+
+
+def former_tracker_urls(home: Path) -> tuple[str, ...]:
+    """Return the URLs that a client should avoid, although an invite may have put one into the settings."""
+    cluster = load_cluster(home)
+    return cluster.former_node_urls if cluster is not None else ()

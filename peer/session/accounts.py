@@ -31,6 +31,7 @@ from peer.home.home import (
     check_home_account_type,
     check_home_owner,
     discovered_trackers,
+    former_tracker_urls,
     home_cluster,
     load_cluster,
 )
@@ -59,9 +60,8 @@ def _cluster_of(user: str, trackers: list[str], status: StatusResponse) -> HomeC
         node_keys=tuple(node.key_fingerprint for node in status.nodes if node.role != "removed"),
         node_urls=tuple(url for node in status.nodes if node.role != "removed" for url in node.urls),
         is_in_a_home=bool(status.addresses),  # Only a tracker on a member's device reports its addresses.
-        discovery_key=status.discovery_key
-        if status.quorum
-        else "",  # Without a quorum, it may be an old one.
+        # Without a quorum, the key may be an old one.
+        discovery_key=status.discovery_key if status.quorum else "",
     )
 
 
@@ -94,6 +94,7 @@ class AccountSession:
                     on_discovered=self._save_trackers,
                     position=self._position,
                 )
+            self._client.avoid(former_tracker_urls(self._home.folder))
             if self.identity.sign_in is not None and is_key_user(self.identity.sign_in.user):
                 # Try the trackers in random order, because all devices of a fleet have the same list.
                 self._client.shuffle_trackers()
@@ -109,6 +110,7 @@ class AccountSession:
         if cluster is None:
             return  # The home has not logged in to this cluster yet.
         discovered = _cluster_of(cluster.user, trackers, status).succeeding(cluster)
+        self.tracker_client().avoid(discovered.former_node_urls)
         try:
             if discovered != cluster:
                 await asyncio.to_thread(discovered.save, self._home.folder)

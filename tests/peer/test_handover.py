@@ -26,3 +26,22 @@ def test_only_a_known_nodes_signature_of_that_key_counts() -> None:
 def test_a_removed_successor_stays_rejected() -> None:
     after_removal = with_nodes(OLD).succeeding(with_nodes(OLD, "new"))
     assert not with_nodes(OLD).succeeding(after_removal).is_successor("new", HANDOVER)
+
+
+def in_homes(urls_by_key: dict[str, str], discovery_key: str = "key") -> HomeCluster:
+    urls = tuple(urls_by_key.values())
+    return HomeCluster(
+        user="ana", trackers=urls, node_keys=tuple(urls_by_key), node_urls=urls, discovery_key=discovery_key
+    )
+
+
+def test_the_public_address_of_a_removed_node_is_avoided_until_it_is_listed_again() -> None:
+    anas, bens = "https://11.0.0.1:7000", "https://11.0.0.2:7000"
+    both = in_homes({"ana": anas, "ben": bens})
+    without_ben = in_homes({"ana": anas}).succeeding(both)
+    assert without_ben.former_node_urls == (bens,)
+    assert in_homes({"ana": anas}).succeeding(without_ben).former_node_urls == (bens,)
+    assert not both.succeeding(without_ben).former_node_urls
+
+    assert not in_homes({"ana": anas}, discovery_key="").succeeding(both).former_node_urls
+    assert not in_homes({"ana": "https://192.168.1.2:7000"}).succeeding(both).former_node_urls

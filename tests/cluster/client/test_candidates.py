@@ -96,3 +96,12 @@ def test_timeout_grows_after_two_slow_attempts_and_resets_after_a_fast_one() -> 
         candidates.record_latency(seconds)
         patience.append(candidates.connect_timeout_seconds())
     assert patience == [0.5, 2.0, 2.0, 4.0, 0.5]
+
+
+def test_an_avoided_address_is_used_only_if_there_is_no_other() -> None:
+    nodes = Candidates(["removed"], random.Random(0))
+    nodes.avoided = frozenset({"removed"})
+    assert nodes.ranked(0.0) == ["removed"]
+    nodes.set_discovered(["down"])
+    nodes.record_failure("down", 0.0)
+    assert nodes.ranked(0.0) == ["down"]
