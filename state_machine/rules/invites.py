@@ -33,7 +33,7 @@ from state_machine.schema.invites import (
     invite_subject,
 )
 from state_machine.schema.names import ACCESS_KEY_NAME_PATTERN
-from state_machine.state.rows import NO_PASSWORD, Member
+from state_machine.state.rows import DISCOVERY_SECRET, NO_PASSWORD, Member
 from state_machine.state.state import State
 
 from .audit_log import log_action
@@ -249,6 +249,8 @@ def revoke_all_invites(state: State, command: RevokeAllInvites, draft: Draft) ->
     """Revoke the invites of every type as part of a CA rotation. A planned one keeps the access keys."""
     types = GRANTS.keys() - {"key"} if command.is_planned else GRANTS.keys()
     remove_invites(state, draft, state.all_invites(*types), command.token_expiry_ms)
+    if not command.is_planned:
+        state.discovery_secrets.discard(DISCOVERY_SECRET)  # The leader creates a new one.
     # A removed node that stores an operator's key still controls the cluster, and may even have run this rotation.
     in_control = {
         *command.node_ids,

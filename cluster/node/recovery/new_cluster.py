@@ -36,7 +36,7 @@ from cluster.raft.storage.journal_format import Identity
 from cluster.service.auth.signing_keys import KEYS_FOLDER
 from state_machine.limits import TOKEN_LIFETIME_SECONDS_MAX
 from state_machine.recovery import begin_new_cluster, replace_operators_of_nodes
-from state_machine.state.rows import Operator
+from state_machine.state.rows import DISCOVERY_SECRET, Operator
 from trimaran.hints import command_line
 from trimaran.wall_clock import unix_ms
 
@@ -120,6 +120,9 @@ async def restore(
     check_is_new(folder)  # The review may have waited for the operator.
     if new_ca:
         authority = ClusterAuthority.make(secrets.token_hex(8))
+        state.machine.state.discovery_secrets.discard(
+            DISCOVERY_SECRET
+        )  # Whoever has the old CA's key has it too.
     else:
         authority = _saved_authority(description, ca_key, passphrase)
     shutil.rmtree(folder.raft, ignore_errors=True)  # Remove the leftovers of an interrupted attempt.
