@@ -60,7 +60,7 @@ class Timings(FrozenStruct):
     peer_lookup_seconds: float = 1.0  # Between two requests for the peers of one download.
     shutdown_report_seconds: float = 2.0  # How long a stopping daemon waits to report faulty peers.
     tracker_check_seconds: float = 1.0  # Between checks of expiring tokens and of the trackers' health.
-    tracker_probe_seconds: float = 3.0  # A command then works offline. It must outlast an election.
+    tracker_probe_seconds: float = 3.0  # A command then works offline. It outlasts the servers' elections.
     admission_seconds: float = 120.0  # An offered tracker that the others do not admit is then deleted.
     notice_seconds: float = 5.0  # Between the checks for anything that needs a desktop notification.
     stuck_seconds: float = 600.0  # A folder that cannot sync for this long causes a notification.

@@ -37,7 +37,7 @@ class ServiceSettings(FrozenStruct):
     data_dir: Path  # the node's signing keys are in `data_dir / "signing"`
     version: str = __version__
 
-    # Deadlines. Longer than an election, but shorter than the client's timeout.
+    # Deadlines. Longer than an election among servers, but shorter than the timeout of a client, which retries.
     propose_seconds: float = 5.0  # timeout for a write; after it, the outcome is unknown
     read_seconds: float = 1.5  # how long a read may wait for a quorum or for a revision
     body_seconds: float = 20.0  # timeout for receiving a request body
@@ -104,8 +104,6 @@ class ServiceSettings(FrozenStruct):
             self,
             read_seconds=max(self.read_seconds, 5.0),
             heartbeat_quorum_seconds=max(self.heartbeat_quorum_seconds, 10.0),
-            # Each renewal is a write, and these writes are a large part of an idle link's traffic.
-            renew_seconds=max(self.renew_seconds, self.lease_seconds / 2),
         )
 
     def __post_init__(self) -> None:

@@ -33,6 +33,10 @@ class Renewals:
     def __init__(self, propose: Callable[[RenewPeers], Awaitable[bool]]) -> None:
         self._propose = propose
         self._pending: dict[str, None] = {}  # An insertion-ordered set of peer ids.
+        self._renewed: set[str] = (
+            set()
+        )  # The peers of the last round that proposed anything, if it succeeded.
+        self._renewed_at = 0.0
 
     def __len__(self) -> int:
         return len(self._pending)
@@ -40,18 +44,24 @@ class Renewals:
     def add(self, peer_id: str) -> None:
         self._pending[peer_id] = None
 
-    async def renew(self) -> None:
-        """Propose renewals for all pending peers.
+    async def renew(self, now: float = 0.0, repeat_seconds: float = 0.0) -> None:
+        """Propose renewals for all pending peers, unless this node has renewed them all within `repeat_seconds`.
 
-        After a failure, the rest stay pending for the next round.
+        A peer that has come from a failed node therefore does not wait that long. After a failure, the rest stay
+        pending for the next round.
         """
+        is_recent = now < self._renewed_at + repeat_seconds
+        if not self._pending or (is_recent and self._pending.keys() <= self._renewed):
+            return
         peer_ids = list(self._pending)
         self._pending.clear()
+        self._renewed.clear()
         for start in range(0, len(peer_ids), PEERS_PER_COMMAND_MAX):
             batch = peer_ids[start : start + PEERS_PER_COMMAND_MAX]
             if not await self._propose(RenewPeers(tuple(batch))):
                 self._pending.update(dict.fromkeys(peer_ids[start:]))
                 return
+        self._renewed, self._renewed_at = set(peer_ids), now
 
 
 class _Observation(Struct, frozen=True, gc=False):

@@ -97,6 +97,20 @@ async def test_renewals_are_batched_and_kept_after_a_failed_proposal() -> None:
     assert (sorted(sent[-1]), len(renewals)) == (["a", "b", "c"], 0)
 
 
+async def test_only_a_recently_renewed_peer_waits_for_a_later_round() -> None:
+    sent: list[tuple[str, ...]] = []
+
+    async def propose(command: RenewPeers) -> bool:
+        sent.append(command.peer_ids)
+        return True
+
+    renewals = Renewals(propose)
+    for now, peer in [(100, "a"), (103, "a"), (115, "a"), (118, "a"), (121, "from another node")]:
+        renewals.add(peer)
+        await renewals.renew(now, repeat_seconds=15)
+    assert sent == [("a",), ("a",), ("a", "from another node")]
+
+
 async def test_an_expiry_includes_the_observed_counter() -> None:
     sent: list[ExpirePeers] = []
 
