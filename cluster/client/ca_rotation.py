@@ -9,18 +9,16 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
-from typing import Final
 
 from cluster.api import types as t
 from cluster.api.invite_links import ca_pin_from_pem
+from cluster.client.address_updates import STATUS_SECONDS_MAX
 from cluster.client.client import FoundNode, TrackerClient
 from cluster.client.errors import Unavailable, UnknownOutcome
 from trimaran.errors import ConflictError, UnfinishedError
 from trimaran.formatting import format_parameters
 from trimaran.hints import command_line
 from trimaran.reports import OnNote
-
-FIND_SECONDS: Final = 6.0
 
 
 async def rotate_ca(client: TrackerClient, on_note: OnNote, *, is_planned: bool) -> tuple[str, list[str]]:
@@ -74,7 +72,7 @@ async def _find_nodes(client: TrackerClient, cluster: t.StatusResponse) -> dict[
         # A device reaches its own node on loopback, which the membership does not list.
         urls = list(dict.fromkeys([*node.urls, *(client.trackers if node.addresses else ())]))
         try:
-            found[node.id] = await client.find_node(cluster.cluster_id, node.id, urls, FIND_SECONDS)
+            found[node.id] = await client.find_node(cluster.cluster_id, node.id, urls, STATUS_SECONDS_MAX)
         except Unavailable as error:
             failures[node.id] = error.message
 

@@ -44,9 +44,9 @@ _DEFAULTS = {
     "name": "",  # A comma-separated list, which becomes `NodeConfig.names`.
     "peers": "",
 }
-# How long a restarted embedded tracker waits to detect a running clone of itself: four times the longest
-# delay before a node redials after a short connection.
-HOME_COPY_CHECK_SECONDS = 2.0
+# How long a restarted embedded tracker waits to detect a running clone of itself: the other process displaces its
+# connections after three round trips, which may take 800 ms each, and after a lost packet.
+HOME_COPY_CHECK_SECONDS = 6.0
 _TABLES = {"service": ServiceSettings, "raft_settings": RaftSettings}
 # Fields of the settings tables that the node fills in itself, and that operators cannot override.
 _SET_BY_NODE = frozenset(

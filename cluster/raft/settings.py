@@ -45,7 +45,7 @@ class RaftSettings:
     transfer_seconds_max: float = 1.5  # longest pause of writes during a leadership transfer
     lost_leader_seconds_max: float = 0.15  # election timeout after the connection to the leader is lost
 
-    copy_check_seconds: float = 0.0  # startup delay to detect a clone of this node; 2 in a home folder
+    copy_check_seconds: float = 0.0  # startup delay to detect a clone of this node; 6 in a home folder
 
     batch_bytes: int = 1 << 20  # target size of a log entry
     batch_commands: int = 1024  # maximum number of commands in one node's batch

@@ -21,6 +21,7 @@ from typing import Any, TypeAlias
 
 from cluster.api.certificates import CertificateError, key_fingerprint, load_certificate, parse_certificate
 from cluster.api.snapshot_file import SnapshotDescription
+from cluster.client.address_updates import STATUS_SECONDS_MAX
 from cluster.client.client import FoundNode, TrackerClient
 from cluster.consensus import ConsensusStartError, NodeInfo
 from cluster.node.certificates.authority import ClusterAuthority, load_cluster_authority
@@ -43,7 +44,6 @@ from trimaran.wall_clock import unix_ms
 # Receives the loaded state before anything is written. It may revoke access in it, or raise an error to abort.
 Review: TypeAlias = Callable[[SavedState], None]
 
-RESPONSE_SECONDS_MAX = 2.0
 _FIRST_INDEX = 2
 """The lowest index at which a restored log starts.
 
@@ -230,7 +230,7 @@ async def _reachable_nodes(config: NodeConfig, cluster_id: str, others: Sequence
                 cluster_id,
                 node.node_id,
                 [node.http, *book.get(node.key_fingerprint, ()), *hints],
-                RESPONSE_SECONDS_MAX,
+                STATUS_SECONDS_MAX,
             )
             for node in others
         ]
