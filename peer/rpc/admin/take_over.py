@@ -54,18 +54,14 @@ async def take_over(host: Host, link: str, tracker_port: Port | None, on_note: O
         parsed = parse_invite_link(link)
         with translated_errors():
             async with inviter_client(host.options, parsed) as inviter:
+                _require_single_tracker(len((await inviter.status()).nodes))
                 address = await find_reachable_address(host.options, inviter, parsed.secret, tracker_port)
         on_note("Adding a tracker on this device.")
         await join_at(host, link, None, False, address, on_note)
     config = load_config(tracker_folder(home))
     status = await _wait_until_voter(config)
     others = [node for node in status.nodes if node.id != config.node_id]
-    if len(others) > 1:
-        raise ConflictError(
-            f"This device runs one of {len(status.nodes)} trackers, and only a single tracker can be taken over.",
-            code="conflict",
-            hint=f"To retire one of the others: {command_line('cluster remove', 'NODE')}",
-        )
+    _require_single_tracker(len(others))
     if others and others[0].id not in {node.node_id for node in ClusterIdentity.load(config.folder).members}:
         raise ConflictError(
             f"This device has the older tracker, and {others[0].id} has joined later. Nothing was changed.",
@@ -85,6 +81,15 @@ async def take_over(host: Host, link: str, tracker_port: Port | None, on_note: O
         addresses=status.addresses,
         access_keys=[entry.removeprefix("key:") for entry in access if entry.startswith("key:")],
     )
+
+
+def _require_single_tracker(other_count: int) -> None:
+    if other_count > 1:
+        raise ConflictError(
+            f"The cluster has {other_count} other trackers, and only a single tracker can be taken over.",
+            code="conflict",
+            hint=f"On all but one of their devices, first run: {command_line('cluster leave')}",
+        )
 
 
 def _check_invite(host: Host, link: str) -> None:

@@ -6,7 +6,7 @@ import pytest
 
 from testkit.network.internet import Internet, drop, forward_port
 from testkit.network.laptops import WAIT_SECONDS, Laptop, LaptopTeam
-from testkit.network.remote_team import RemoteTeam
+from testkit.network.remote_team import RemoteTeam, person_on
 from testkit.network.routers import run_on
 from testkit.processes import wait_until
 from trimaran.home import CONFIG_FILE, has_tracker
@@ -211,3 +211,24 @@ def test_an_offer_that_cannot_work_says_why_and_changes_nothing(internet: Intern
 
     run_on(router, "nft insert rule inet wall pass tcp dport 7100 reject with tcp reset")
     assert "cannot connect to the Raft port" in ben.rejection("cluster", "offer", "crew")[1]
+
+
+@pytest.mark.long
+def test_a_server_takes_over_from_one_tracker_only_and_the_laptop_can_offer_again(internet: Internet) -> None:
+    team = LaptopTeam(internet)
+    ana, ben = team.add("ana"), team.add("ben")
+    team.add_trackers(ben)
+    server = person_on(internet, "server", internet.host())
+    invite = ana.answer("invite", "create", "--tracker")["link"]
+    assert "only a single tracker" in server.rejection("cluster", "take-over", invite)[1]
+    assert not has_tracker(server.home) and len(ana.tracker_status()["nodes"]) == 2
+
+    ben.answer("cluster", "leave", "--yes")
+    server.answer("cluster", "take-over", invite)
+    wait_until(lambda: not has_tracker(ana.person.home), WAIT_SECONDS, "Ana's tracker is set aside")
+    team.check_sync(ana, ben)
+    ana.answer("cluster", "offer", "crew")
+    server.answer("cluster", "approve", "crew", "ana/ana", "--yes")
+    wait_until(
+        lambda: ana.answer("status")["trackers"] == {"answering": 2, "all": 2}, WAIT_SECONDS, "two trackers"
+    )
