@@ -27,6 +27,7 @@ An embedded tracker (one that the daemon runs inside a user's home) also has:
     reached         an empty file whose mtime is the time of the last request from a member
     handover.txt    the signature with which the previous tracker has named this one as its successor
     successor.txt   the key fingerprint of the tracker to which this one has handed over
+    removed         marks that a member has told the node of its removal, so the daemon must not start it again
     device.txt      the id of the device on which the tracker last started
     new-device      marks that the folder came from another device, and no member has connected since
 
@@ -75,6 +76,7 @@ class DataFolder:
         self.hints_file = path / "hints.txt"
         self.handover_file = path / "handover.txt"
         self.successor_file = path / "successor.txt"
+        self.removed_marker = path / "removed"
         self.ca = path / "ca.pem"
         self.ca_key = path / "ca" / "ca.key"
         self.certificate = path / "tls" / "node.pem"

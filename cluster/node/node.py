@@ -27,7 +27,14 @@ import orjson
 from cluster.api import certificates
 from cluster.api.certificate_authority import utc_now
 from cluster.api.certificates import CertificateError
-from cluster.consensus import AddressTakenError, Consensus, ConsensusStartError, MembershipError, NodeInfo
+from cluster.consensus import (
+    AddressTakenError,
+    Consensus,
+    ConsensusStartError,
+    MembershipError,
+    NodeInfo,
+    Role,
+)
 from cluster.http.server import LimitedSite, make_runner
 from cluster.node.certificates import authority as tls
 from cluster.node.certificates.renewal import CertificateRenewal, renew_if_due
@@ -212,6 +219,8 @@ async def open_node(config: NodeConfig, on_fatal: Callable[[str], None]) -> Asyn
         site = LimitedSite(runner, listener, credentials.https, service)
         await site.start()
         yield RunningNode(config.node_id, config.http, str(config.raft), os.getpid(), str(config.data_dir))
+        if links.is_in_home and consensus.status().role is Role.REMOVED:
+            write_durably(folder.removed_marker, b"")
         # The graceful shutdown, which an exception skips. Stop proposing membership changes before the
         # transfer.
         await cancel_and_wait(*background_tasks)

@@ -95,7 +95,7 @@ def _set_aside(home: Path) -> None:
 
 def set_tracker_aside(home: Path, folder: Path) -> None:
     """Rename the data folder of a stopped tracker, so that the home no longer has one. Blocks."""
-    log.warning("this home's tracker runs on another device; moving the local copy to %s", folder)
+    log.warning("this home's tracker was removed, or runs on another device; moving its data to %s", folder)
     while folder.exists():  # An earlier copy was set aside under this name.
         folder = folder.with_name(f"{folder.name}-next")
     tracker_folder(home).rename(folder)

@@ -13,7 +13,7 @@ import asyncio
 import errno
 import re
 import shutil
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager, nullcontext, suppress
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
@@ -196,12 +196,17 @@ def _has_handed_over(home: Path) -> bool:
     )
 
 
-def _retire_if_replaced(home: Path) -> bool:
-    """Set a stopped tracker aside if it has handed over, and return whether so. Blocks."""
-    if is_replaced := _has_handed_over(home):
+def _retire_if_removed(home: Path) -> bool:
+    """Set a stopped tracker aside if it has handed over or was removed, and return whether so. Blocks.
+
+    Its data is kept, because a thief may have removed it, and the cluster can be restored from it.
+    """
+    marker = DataFolder(tracker_folder(home)).removed_marker
+    if is_removed := marker.exists() or _has_handed_over(home):
+        marker.unlink(missing_ok=True)  # After a crash at this point, the node learns of its removal again.
         set_tracker_aside(home, moved_tracker_folder(home))
         (home / FOLDER_NOTE).unlink(missing_ok=True)
-    return is_replaced
+    return is_removed
 
 
 def moved_tracker_folder(home: Path) -> Path:
@@ -364,9 +369,14 @@ def _write_network_files(home: Path, network: TrackerNetwork) -> None:
 
 
 @asynccontextmanager
-async def running_tracker(home: Path, tasks: Supervisor, network: TrackerNetwork) -> AsyncIterator[None]:
-    """Run the home's tracker, if it has one, inside the `async with` block."""
-    await asyncio.to_thread(_retire_if_replaced, home)
+async def running_tracker(
+    home: Path, tasks: Supervisor, network: TrackerNetwork, on_set_aside: Callable[[], object]
+) -> AsyncIterator[None]:
+    """Run the home's tracker, if it has one, inside the `async with` block.
+
+    `on_set_aside` is called if the home loses its tracker meanwhile. The caller should then leave the block.
+    """
+    await asyncio.to_thread(_retire_if_removed, home)
     await disable_if_running_elsewhere(home)
     if not has_tracker(home):
         yield
@@ -374,7 +384,7 @@ async def running_tracker(home: Path, tasks: Supervisor, network: TrackerNetwork
     _write_network_files(home, network)
     async with (
         _forwarded_port(home, tasks) if network.map_port else nullcontext(),
-        _supervised_tracker(home, tasks),
+        _supervised_tracker(home, tasks, on_set_aside),
     ):
         yield
 
@@ -419,31 +429,29 @@ async def _wait_for_exit_or_handover(home: Path, cluster: LocalCluster) -> None:
             await asyncio.wait({exited}, timeout=HANDOVER_CHECK_SECONDS)
     finally:
         exited.cancel()
-    # A removed node exits before the daemon has learned the new membership, and must not be reported as failed.
-    if DataFolder(tracker_folder(home)).successor_file.exists():
-        await asyncio.sleep(HANDOVER_CHECK_SECONDS)
 
 
 @asynccontextmanager
-async def _supervised_tracker(home: Path, tasks: Supervisor) -> AsyncIterator[None]:
+async def _supervised_tracker(
+    home: Path, tasks: Supervisor, on_set_aside: Callable[[], object]
+) -> AsyncIterator[None]:
     """Run the home's tracker inside the block.
 
-    The tracker is restarted whenever it exits, unless it has been replaced, or set aside as a clone.
+    The tracker is restarted whenever it exits, unless it has been removed, or set aside as a clone.
     """
     cluster: LocalCluster | None = await _start(home)
 
     async def run() -> None:
         nonlocal cluster
-        if not has_tracker(home):  # The tracker was a clone, and has been set aside.
-            return
-        # Starting and stopping the process have their own timeouts, which may be longer than the watchdog's.
-        cluster = cluster or await idle(_start(home))
-        await idle(_wait_for_exit_or_handover(home, cluster))
-        await idle(cluster.stop())
-        cluster = None
-        if await asyncio.to_thread(_retire_if_replaced, home):
-            return
-        raise ChildProcessError(errno.ESRCH, "its process has exited")
+        if has_tracker(home):  # Otherwise it was a clone, and has been set aside.
+            # Starting and stopping the process have their own timeouts, which may be longer than the watchdog's.
+            cluster = cluster or await idle(_start(home))
+            await idle(_wait_for_exit_or_handover(home, cluster))
+            await idle(cluster.stop())
+            cluster = None
+            if not await asyncio.to_thread(_retire_if_removed, home):
+                raise ChildProcessError(errno.ESRCH, "its process has exited")
+        on_set_aside()
 
     service = tasks.supervise("this home's tracker", run)
     try:

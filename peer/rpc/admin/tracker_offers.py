@@ -161,11 +161,16 @@ async def _is_approved(host: Host) -> bool:
 
 
 async def _wait_until_admitted(host: Host) -> None:
-    """Wait until the home's tracker votes. Raises `ConflictError` if it gets no contact with a working cluster."""
+    """Wait until the home's tracker votes.
+
+    Raises `ConflictError` if it gets no contact with a working cluster, and `NotFoundError` if it is deleted meanwhile.
+    """
     node = load_config(tracker_folder(host.options.home_folder))
     url, since = tracker_loopback_url(node), time.monotonic()
     async with TrackerClient([url], ca=node.folder.ca) as client:
         while time.monotonic() - since < host.settings.timings.admission_seconds:
+            if await asyncio.to_thread(tracker_node_id, host.options.home_folder) != node.node_id:
+                raise NotFoundError("This device's tracker was stopped.", code="not-found")
             status = await client.probe(url, NODE_SECONDS_MAX)
             if status is not None and status.ready:
                 return

@@ -232,3 +232,22 @@ def test_a_server_takes_over_from_one_tracker_only_and_the_laptop_can_offer_agai
     wait_until(
         lambda: ana.answer("status")["trackers"] == {"answering": 2, "all": 2}, WAIT_SECONDS, "two trackers"
     )
+
+
+@pytest.mark.long
+def test_a_device_whose_tracker_was_removed_closes_its_port_and_can_offer_again(internet: Internet) -> None:
+    team = LaptopTeam(internet)
+    ana, ben, cho = team.three_homes()
+    mappings = "nft list chain inet filter prerouting_miniupnpd"
+    for is_running in (True, False):
+        assert ":7000" in run_on(cho.router, mappings)
+        node_id = cho.tracker_status()["node"]
+        if not is_running:
+            cho.answer("stop")
+        ana.answer("cluster", "remove", node_id, "--yes")
+        cho.answer("start")
+        wait_until(lambda: not has_tracker(cho.person.home), WAIT_SECONDS, "Cho's tracker is set aside")
+        wait_until(lambda: ":7000" not in run_on(cho.router, mappings), WAIT_SECONDS, "the port is closed")
+        team.check_sync(ana, ben, cho)
+        assert "was removed" in cho.person.run("status").stdout
+        team.add_trackers(cho)
