@@ -6,6 +6,7 @@ import asyncio
 import logging
 import time
 from contextlib import suppress
+from itertools import chain
 from pathlib import Path
 from typing import Final
 
@@ -205,12 +206,15 @@ async def _leave_cluster(host: Host) -> r.StoppedTracker:
     """Remove the home's node from the cluster, if it is a member, and delete it. Raises `TrimaranError` and `OSError`."""
     node = load_config(tracker_folder(host.options.home_folder))
     own_key = _key_of(node.folder.certificate)
-    async with host.account() as account:
-        status = await account.trackers.send(t.Status(linearizable=True))
-        others = [view for view in status.nodes if view.key_fingerprint != own_key]
-        other = await _find_any(account.trackers, status.cluster_id, others)
-    if len(others) < len(status.nodes):
-        with translated_errors():
+    with translated_errors():
+        # The tracker's keys suffice, so this also works after a logout.
+        async with host.trackers() as trackers:
+            status = await trackers.send(t.Status(linearizable=True))
+            others = [view for view in status.nodes if view.key_fingerprint != own_key]
+            book = await asyncio.to_thread(node.folder.address_book)
+            urls = [*trackers.trackers, *chain(*book.values())]
+            other = await _find_any(trackers, status.cluster_id, others, urls)
+        if len(others) < len(status.nodes):
             await _remove_node(host, node, other.url)
     await host.delete_tracker()
     if (own_url := tracker_loopback_url(node)) in host.options.tracker_urls:
@@ -218,7 +222,9 @@ async def _leave_cluster(host: Host) -> r.StoppedTracker:
     return r.StoppedTracker(tracker=node.node_id, remaining=[view.id for view in others])
 
 
-async def _find_any(trackers: TrackerClient, cluster_id: str, nodes: list[t.NodeView]) -> FoundNode:
+async def _find_any(
+    trackers: TrackerClient, cluster_id: str, nodes: list[t.NodeView], known_urls: list[str]
+) -> FoundNode:
     """Return one of the other nodes that this device can connect to, as it must without a tracker of its own."""
     if not nodes:
         raise ConflictError(
@@ -228,7 +234,7 @@ async def _find_any(trackers: TrackerClient, cluster_id: str, nodes: list[t.Node
         )
     for node in sorted(nodes, key=lambda node: not node.reachable):
         with suppress(Unavailable):
-            urls = list(dict.fromkeys([*node.urls, *trackers.trackers]))
+            urls = list(dict.fromkeys([*node.urls, *known_urls]))
             return await trackers.find_node(cluster_id, node.id, urls, NODE_SECONDS_MAX)
     raise UnavailableError(
         "This device cannot connect to any other tracker, so it could not sync without its own. Nothing was changed.",

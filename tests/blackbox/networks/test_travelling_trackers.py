@@ -251,3 +251,13 @@ def test_a_device_whose_tracker_was_removed_closes_its_port_and_can_offer_again(
         team.check_sync(ana, ben, cho)
         assert "was removed" in cho.person.run("status").stdout
         team.add_trackers(cho)
+
+
+@pytest.mark.long
+def test_a_tracker_can_leave_after_its_user_has_logged_out(internet: Internet) -> None:
+    team = LaptopTeam(internet)
+    ana, ben = team.add("ana"), team.add("ben")
+    team.add_trackers(ben)
+    assert "still runs a tracker" in ben.person.run("logout").stderr
+    assert ben.answer("cluster", "leave", "--yes")["remaining"] == ["ana-1"]
+    assert len(ana.tracker_status()["nodes"]) == 1 and not has_tracker(ben.person.home)

@@ -8,7 +8,8 @@ from cyclopts import Parameter
 from peer.settings import peer_settings
 from trimaran.errors import TrimaranError, usage_error
 from trimaran.formatting import format_user
-from trimaran.hints import DEVICE_INVITE_HINT
+from trimaran.hints import DEVICE_INVITE_HINT, command_line
+from trimaran.home import has_tracker
 from trimaran_cli.commands.common.arguments import PasswordFromStdin, UserName, Yes
 from trimaran_cli.commands.common.impact import dry_run, revoking_keys
 from trimaran_cli.commands.common.passwords import current_password, is_password_given, new_password
@@ -80,6 +81,8 @@ def logout(*, common: CommonOptions = DEFAULTS) -> None:
         trimaran logout
     """
     common.output.result(common.client.account.logout(), "Logged out.")
+    if has_tracker(common.home_folder):
+        common.output.note(f"This device still runs a tracker. To end that: {command_line('cluster leave')}")
 
 
 def passwd(
