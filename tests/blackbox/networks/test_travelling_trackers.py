@@ -224,7 +224,7 @@ def test_a_server_takes_over_from_one_tracker_only_and_the_laptop_can_offer_agai
     assert not has_tracker(server.home) and len(ana.tracker_status()["nodes"]) == 2
 
     ben.answer("cluster", "leave", "--yes")
-    server.answer("cluster", "take-over", invite)
+    server.answer("cluster", "take-over", ana.answer("invite", "create", "--tracker")["link"])
     wait_until(lambda: not has_tracker(ana.person.home), WAIT_SECONDS, "Ana's tracker is set aside")
     team.check_sync(ana, ben)
     ana.answer("cluster", "offer", "crew")
