@@ -16,7 +16,6 @@ from typing import Final
 from cluster.api.discovery_keys import discovery_key, info_hashes
 from cluster.node.data_folder import DataFolder
 from cluster.node.roaming import in_turns
-from cluster.service.periodic_tasks import sleep_coalesced
 from cluster.service.service import Service
 from state_machine.cluster_version import CLUSTER_VERSION_1_2
 from state_machine.commands import PutDiscoverySecret
@@ -27,7 +26,6 @@ from trimaran.network.dht import PUBLIC_NODES, look_up_and_announce
 
 _log = logging.getLogger("trimaran.moves")
 
-SECRET_POLL_SECONDS: Final = 1.0
 POLL_SECONDS: Final = 5.0
 REPEAT_SECONDS: Final = 20 * 60.0  # DHT nodes forget an announcement after about half an hour.
 RETRY_SECONDS: Final = 60.0
@@ -39,15 +37,13 @@ PARALLEL_MAX: Final = 8
 
 async def maintain_discovery_secret(service: Service) -> None:
     """On the leader, create the secret once a node is in a home, and replace it when a node is removed."""
-    while True:
-        await sleep_coalesced(SECRET_POLL_SECONDS)
-        state = service.state
-        if not service.consensus.is_leader() or state.cluster_version < CLUSTER_VERSION_1_2:
-            continue
-        node_ids, current = tuple(sorted(service.members())), state.discovery_secrets.get(DISCOVERY_SECRET)
-        is_due = len(state.tracker_devices) > 0 if current is None else current.node_ids != node_ids
-        if is_due:
-            await service.try_write(PutDiscoverySecret(secrets.token_bytes(32), node_ids))
+    state = service.state
+    if not service.consensus.is_leader() or state.cluster_version < CLUSTER_VERSION_1_2:
+        return
+    node_ids, current = tuple(sorted(service.members())), state.discovery_secrets.get(DISCOVERY_SECRET)
+    is_due = len(state.tracker_devices) > 0 if current is None else current.node_ids != node_ids
+    if is_due:
+        await service.try_write(PutDiscoverySecret(secrets.token_bytes(32), node_ids))
 
 
 @dataclass(eq=False)
@@ -61,23 +57,23 @@ class DhtAnnouncer:
         # When each announcement is due again, by info hash and URL. The wall clock also runs during sleep.
         self._due_at: dict[tuple[bytes, str], float] = {}
         self._is_dht_reachable = True
+        self._seconds_without_quorum = 0.0
+        self._polled_at = time.time()
 
-    async def run(self) -> None:
-        seconds_without_quorum, polled_at = 0.0, time.time()
-        while True:
-            await sleep_coalesced(POLL_SECONDS)
-            has_slept = abs(time.time() - polled_at) > CATCH_UP_SECONDS
-            status = self._service.consensus.status()
-            seconds_without_quorum = (
-                0.0 if status.quorum or has_slept else seconds_without_quorum + POLL_SECONDS
-            )
-            is_informed = (status.quorum and not has_slept) or seconds_without_quorum >= CATCH_UP_SECONDS
-            url = next((url for url in self._service.addresses if not is_local_url(url)), "")
-            # As in `AddressMonitor`, a copy of a tracker must not attract the devices.
-            may_be_clone = status.has_clone or self._folder.new_device_marker.exists()
-            if url and is_informed and not may_be_clone:
-                await self._announce_due(url, has_quorum=status.quorum)
-            polled_at = time.time()
+    async def poll(self) -> None:
+        """Send the announcements that are due. Call this every `POLL_SECONDS`."""
+        has_slept = abs(time.time() - self._polled_at) > CATCH_UP_SECONDS
+        status = self._service.consensus.status()
+        self._seconds_without_quorum += POLL_SECONDS
+        if status.quorum or has_slept:
+            self._seconds_without_quorum = 0.0
+        is_informed = (status.quorum and not has_slept) or self._seconds_without_quorum >= CATCH_UP_SECONDS
+        url = next((url for url in self._service.addresses if not is_local_url(url)), "")
+        # As in `AddressMonitor`, a copy of a tracker must not attract the devices.
+        may_be_clone = status.has_clone or self._folder.new_device_marker.exists()
+        if url and is_informed and not may_be_clone:
+            await self._announce_due(url, has_quorum=status.quorum)
+        self._polled_at = time.time()
 
     async def _announce_due(self, url: str, *, has_quorum: bool) -> None:
         now = time.time()

@@ -5,7 +5,7 @@ over its Raft connections, and saves what it hears in its *address book*, by key
 a node, and the handshake tells who is there. A link works in both directions, whichever side has opened it.
 
 This module also chooses the timers, and moves the leadership to a node that all others can reach. In a cluster of
-servers, it does nothing. See docs/decisions/relay-and-roaming.md.
+servers, it changes nothing. See docs/decisions/relay-and-roaming.md.
 """
 
 from __future__ import annotations
@@ -20,23 +20,24 @@ from typing import Final, TypeAlias
 
 import msgspec
 
-from cluster.consensus import ConsensusStatus, MembershipError, NodeInfo, Role
+from cluster.consensus import Consensus, MembershipError, NodeInfo, Role
 from cluster.node.config import NodeConfig
 from cluster.raft.node import RaftNode
 from cluster.raft.transport.transport import SERVER_NAME, Route, Transport
 from cluster.service.authority import AuthorityError
 from cluster.service.links import Links
 from cluster.service.peers.relay import GREETING_SECONDS, peek_greeting
-from cluster.service.periodic_tasks import sleep_coalesced
+from cluster.service.periodic_tasks import PeriodicTasks
 from cluster.service.problems import ProblemError
 from cluster.service.service import Service
 from state_machine.cluster_version import CLUSTER_VERSION_1_2
+from state_machine.state.state import State
 from trimaran.decoding import DECODE_ERRORS
 from trimaran.network.addresses import host_and_port, is_local_url, is_loopback_url, is_private
 from trimaran.network.dialing import closed_on_error
 from trimaran.network.own_addresses import LOOPBACK
 from trimaran.system.durable_files import write_durably
-from trimaran.tasks import AsyncCallback, TaskSet, cancel_and_wait
+from trimaran.tasks import AsyncCallback, TaskSet
 
 _log = logging.getLogger("trimaran.links")
 
@@ -44,8 +45,8 @@ _log = logging.getLogger("trimaran.links")
 TIMERS_POLL_SECONDS: Final = 0.25
 POLL_SECONDS: Final = 1.0
 URLS_PER_NODE_MAX: Final = 6
-# A node must be better connected than the leader for this long, because links come up one after the other.
-BETTER_CONNECTED_SECONDS: Final = 10.0
+# A node must be better connected than the leader for this many polls, because links come up one after the other.
+BETTER_CONNECTED_ROUNDS: Final = 10
 TRANSFER_SECONDS: Final = 10.0
 CA_RESPONSE_SECONDS: Final = 8.0
 
@@ -72,6 +73,16 @@ NoteBody: TypeAlias = _Report | _CaRequest | _CaResponse
 _notes: Final = msgspec.msgpack.Decoder(NoteBody)
 
 
+def needs_home_timers(state: State, consensus: Consensus) -> bool:
+    """Return whether a voter is in a home, and all nodes have those timers. Only replicated state decides, so all agree."""
+    if not state.tracker_devices or state.cluster_version < CLUSTER_VERSION_1_2:
+        return False
+    nodes = consensus.status().nodes
+    voters = [node.info.node_id for node in nodes if node.role is not Role.LEARNER]
+    # A single node waits for nobody.
+    return len(nodes) > 1 and any(node_id in state.tracker_devices for node_id in voters)
+
+
 class HomeLinks(Links):
     """Implements the transport's `LinkHooks` and the service's `Links`. Use it only on the event loop.
 
@@ -89,6 +100,8 @@ class HomeLinks(Links):
         self.on_unknown_node: Callable[[str], None] = lambda fingerprint: None
         saved = config.folder.address_book()
         self._book = {key: _valid_urls(urls) for key, urls in saved.items()}
+        self._saved_book = self._book
+        self._better_rounds = 0  # For how many polls this node has been better connected than the leader.
         self._hints: list[str] = []
         self._reports: dict[str, _Report] = {}  # The latest report of each connected member, by key.
         # The last channel and report for each member, by key.
@@ -154,38 +167,23 @@ class HomeLinks(Links):
 
     # --- the periodic work ----------------------------------------------------------------------
 
-    async def run(self) -> None:
-        """Exchange reports, and choose the timers and the leader, until cancelled."""
-        self._tasks.start(self._keep_exchanging_reports())
-        self._tasks.start(self._keep_leader_connected())
-        try:
-            while True:
-                self._choose_timers(self.consensus.status())
-                await sleep_coalesced(TIMERS_POLL_SECONDS)
-        finally:
-            await cancel_and_wait(*self._tasks)
+    def add_rounds(self, tasks: PeriodicTasks) -> None:
+        tasks.add("timers", self._timers_round, TIMERS_POLL_SECONDS)
+        tasks.add("address reports", self._reports_round, POLL_SECONDS)
+        tasks.add("leader's links", self._leadership_round, POLL_SECONDS)
 
-    def _choose_timers(self, status: ConsensusStatus) -> None:
-        """Use the timers for homes if a voter is in one. Only replicated state decides, so all nodes agree."""
-        state = self.service.state
-        voters = [node.info.node_id for node in status.nodes if node.role is not Role.LEARNER]
-        enabled = (
-            len(status.nodes) > 1  # A single node waits for nobody.
-            and state.cluster_version >= CLUSTER_VERSION_1_2
-            and any(node_id in state.tracker_devices for node_id in voters)
-        )
+    async def _timers_round(self) -> None:
+        enabled = needs_home_timers(self.service.state, self.consensus)
         self.consensus.use_home_timers(enabled)
         self.service.use_home_timers(enabled)
 
-    async def _keep_exchanging_reports(self) -> None:
-        saved_book, file = self._book, self._config.folder.address_book_file
-        while True:
-            await sleep_coalesced(POLL_SECONDS)
-            self._exchange_reports([node.info for node in self.consensus.status().nodes])
-            if (book := self._book) != saved_book:
-                with suppress(OSError):  # If the disk is full, the next round retries.
-                    await asyncio.to_thread(write_durably, file, msgspec.json.encode(book))
-                    saved_book = book
+    async def _reports_round(self) -> None:
+        self._exchange_reports([node.info for node in self.consensus.status().nodes])
+        if (book := self._book) != self._saved_book:
+            with suppress(OSError):  # If the disk is full, the next round retries.
+                file = self._config.folder.address_book_file
+                await asyncio.to_thread(write_durably, file, msgspec.json.encode(book))
+                self._saved_book = book
 
     def _exchange_reports(self, members: list[NodeInfo]) -> None:
         channels = {
@@ -220,21 +218,16 @@ class HomeLinks(Links):
             self._book = book
             self._transport.retry_now()
 
-    async def _keep_leader_connected(self) -> None:
+    async def _leadership_round(self) -> None:
         """Take over the leadership if that brings the log to a member which the leader cannot reach."""
-        loop = asyncio.get_running_loop()
-        since = loop.time()
-        while True:
-            await sleep_coalesced(POLL_SECONDS)
-            if not self._is_better_connected_than_leader():
-                since = loop.time()
-            elif loop.time() - since >= BETTER_CONNECTED_SECONDS:
-                _log.info("asking for the leadership, because a node cannot connect to the leader")
-                with suppress(MembershipError):
-                    await self.consensus.transfer_leadership(
-                        self.consensus.node_id, deadline_seconds=TRANSFER_SECONDS
-                    )
-                since = loop.time()
+        self._better_rounds = self._better_rounds + 1 if self._is_better_connected_than_leader() else 0
+        if self._better_rounds >= BETTER_CONNECTED_ROUNDS:
+            self._better_rounds = 0
+            _log.info("asking for the leadership, because a node cannot connect to the leader")
+            with suppress(MembershipError):
+                await self.consensus.transfer_leadership(
+                    self.consensus.node_id, deadline_seconds=TRANSFER_SECONDS
+                )
 
     def _is_better_connected_than_leader(self) -> bool:
         if len(self._reports) < 2:

@@ -20,6 +20,7 @@ import sys
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, nullcontext, suppress
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 
 import orjson
@@ -36,6 +37,7 @@ from cluster.consensus import (
     Role,
 )
 from cluster.http.server import LimitedSite, make_runner
+from cluster.node import dht_discovery
 from cluster.node.certificates import authority as tls
 from cluster.node.certificates.renewal import CertificateRenewal, renew_if_due
 from cluster.node.config import HostPort, NodeConfig, load_config, raft_settings, service_settings
@@ -58,7 +60,7 @@ from cluster.node.process import (
 from cluster.node.roaming import AddressMonitor, is_roaming
 from cluster.raft.node import open_node as open_raft_node
 from cluster.service.authority import AuthorityError
-from cluster.service.periodic_tasks import sleep_coalesced
+from cluster.service.periodic_tasks import PeriodicTasks, sleep_coalesced
 from cluster.service.service import Service
 from state_machine.commands import SetPolicy
 from state_machine.machine import StateMachine
@@ -184,10 +186,11 @@ async def open_node(config: NodeConfig, on_fatal: Callable[[str], None]) -> Asyn
         listener.close()
         raise StorageError(str(error)) from error
     # `admission_task` adds invited nodes to the membership. Only `member_urls_task` keeps running during the
-    # leadership transfer at shutdown. Put new tasks into `background_tasks`.
+    # leadership transfer at shutdown. Put new tasks into `background_tasks` or `periodic_tasks`.
     admission_task = asyncio.create_task(admission.run_admission_loop())
     member_urls_task = asyncio.create_task(_save_member_urls(folder, consensus))
     background_tasks: list[asyncio.Task[None]] = []
+    periodic_tasks = PeriodicTasks()
     moves: AddressMonitor | None = None
     try:
         # From now on, a missing Raft log is an error. A node that restarted empty could vote twice in a term,
@@ -212,9 +215,12 @@ async def open_node(config: NodeConfig, on_fatal: Callable[[str], None]) -> Asyn
                 discovery = LanDiscovery(config, consensus, authority.own_keys, lambda: service.addresses)
                 background_tasks.append(asyncio.create_task(discovery.run()))
             if folder.dht_discovery_marker.exists():
-                background_tasks.append(asyncio.create_task(DhtAnnouncer(folder, service).run()))
-        background_tasks += [asyncio.create_task(check.run()) for check in (renewal, operators, links)]
-        background_tasks.append(asyncio.create_task(maintain_discovery_secret(service)))
+                periodic_tasks.add("DHT", DhtAnnouncer(folder, service).poll, dht_discovery.POLL_SECONDS)
+        background_tasks += [asyncio.create_task(check.run()) for check in (renewal, operators)]
+        links.add_rounds(periodic_tasks)
+        periodic_tasks.add(
+            "discovery secret", partial(maintain_discovery_secret, service), MEMBERSHIP_POLL_SECONDS
+        )
         background_tasks.append(asyncio.create_task(_propose_addresses(credentials.node, moves, consensus)))
         site = LimitedSite(runner, listener, credentials.https, service)
         await site.start()
@@ -224,6 +230,7 @@ async def open_node(config: NodeConfig, on_fatal: Callable[[str], None]) -> Asyn
         # The graceful shutdown, which an exception skips. Stop proposing membership changes before the
         # transfer.
         await cancel_and_wait(*background_tasks)
+        await periodic_tasks.stop()
         admission_task.cancel()
         await _transfer_leadership(consensus)
         await service.stop()
@@ -234,6 +241,7 @@ async def open_node(config: NodeConfig, on_fatal: Callable[[str], None]) -> Asyn
         admission_task.cancel()
         member_urls_task.cancel()
         await cancel_and_wait(*background_tasks)
+        await periodic_tasks.stop()
         listener.close()
         await service.stop()
         if runner.server is not None:  # `runner.setup` has run.
