@@ -66,6 +66,7 @@ from state_machine.commands import SetPolicy
 from state_machine.machine import StateMachine
 from trimaran.errors import TrimaranError
 from trimaran.network import event_loop
+from trimaran.network.addresses import is_local_url
 from trimaran.network.tls_buffers import use_small_tls_buffers
 from trimaran.system.autostart import notify_service_manager
 from trimaran.system.durable_files import write_durably
@@ -221,7 +222,7 @@ async def open_node(config: NodeConfig, on_fatal: Callable[[str], None]) -> Asyn
         periodic_tasks.add(
             "discovery secret", partial(maintain_discovery_secret, service), MEMBERSHIP_POLL_SECONDS
         )
-        background_tasks.append(asyncio.create_task(_propose_addresses(credentials.node, moves, consensus)))
+        background_tasks.append(asyncio.create_task(_propose_addresses(credentials.node, moves, service)))
         site = LimitedSite(runner, listener, credentials.https, service)
         await site.start()
         yield RunningNode(config.node_id, config.http, str(config.raft), os.getpid(), str(config.data_dir))
@@ -274,20 +275,25 @@ async def _save_member_urls(folder: DataFolder, consensus: Consensus) -> None:
         await sleep_coalesced(MEMBERSHIP_POLL_SECONDS)
 
 
-async def _propose_addresses(node: NodeInfo, moves: AddressMonitor | None, consensus: Consensus) -> None:
+async def _propose_addresses(node: NodeInfo, moves: AddressMonitor | None, service: Service) -> None:
     """Propose a membership change whenever the membership lists outdated addresses for this node.
 
     That happens after the node's address changes, or after a clone of the node has run elsewhere. `moves` has
     the current addresses, and is None for a node whose addresses are fixed.
+
+    Anyone can read the membership, so a node that moves does not put a new public address there, once the other nodes
+    learn it from `HomeLinks`.
     """
+    consensus = service.consensus
     while True:
         if moves is not None:
             node = replace(node, http=moves.config.http, raft=str(moves.config.raft))
         status = consensus.status()
         listed = [member.info for member in status.nodes if member.info.node_id == node.node_id]
+        is_hidden = moves is not None and service.has_home_timers and not is_local_url(node.http)
         # `listed` is empty until the node is admitted. Two running clones would keep undoing each other's
         # change. For a node that is already a member, `add_node` updates the addresses.
-        if listed and listed != [node] and not status.has_clone:
+        if listed and listed != [node] and not status.has_clone and not is_hidden:
             _log.info("updating this node's addresses in the membership: %s, %s", node.http, node.raft)
             with suppress(MembershipError):  # There is no leader, or another change is in progress.
                 await consensus.add_node(node, deadline_seconds=MOVE_SECONDS)

@@ -15,9 +15,9 @@ class NodeView(FrozenStruct):
     """One member of the cluster, as the responding node sees it."""
 
     id: str
-    # The node's HTTP URL. A node in a home may share it with others, and `addresses` has more. Like `raft`, it is
-    # empty if it is the public address of a home, and the caller is outside the team.
-    address: str
+    address: (
+        str  # The node's HTTP URL. A node in a home may share it or have left it, and `addresses` has more.
+    )
     raft: str  # The node's Raft address.
     role: Literal["leader", "follower", "candidate", "learner", "removed"]
     reachable: bool  # Whether it is connected to the responding node or, if it is in a home, to one that is.
@@ -37,7 +37,7 @@ class NodeView(FrozenStruct):
     @property
     def urls(self) -> list[str]:
         """All URLs at which the node may answer. Another node may answer there instead."""
-        return [url for url in dict.fromkeys([*(self.addresses or ()), self.address]) if url]
+        return list(dict.fromkeys([*(self.addresses or ()), self.address]))
 
 
 class StatusResponse(ApiResponse):

@@ -26,10 +26,10 @@ from cluster.service.auth.logins import presented_login, with_user
 from cluster.service.problems import ProblemError
 from cluster.service.request import Request
 from cluster.service.service import Service
+from state_machine.cluster_version import CLUSTER_VERSION_1_2
 from state_machine.rules.operators import is_active_operator
 from state_machine.state.rows import DISCOVERY_SECRET
 from trimaran.hints import command_line
-from trimaran.network.addresses import is_local_url
 
 
 def _id_in_cluster(service: Service, machine_id: str) -> str:
@@ -89,12 +89,13 @@ def _node_view(service: Service, node: NodeStatus, *, may_locate: bool) -> t.Nod
         device = state.tracker_devices.get(info.node_id)
         peer = state.peers.get(device.peer_id) if device is not None else None
         machine = _id_in_cluster(service, peer.machine) if peer is not None and peer.machine else ""
-        return replace(view, addresses=service.links.urls_of(info), machine=machine)
+        urls = service.links.urls_of(info)
+        if not urls and state.cluster_version >= CLUSTER_VERSION_1_2:
+            urls = [info.http]  # Its first report is on the way. An empty list would describe a server.
+        return replace(view, addresses=urls, machine=machine)
     if info.node_id == service.consensus.node_id:
         return replace(view, addresses=service.addresses)  # The caller has found this node already.
-    if is_local_url(info.http):
-        return replace(view, addresses=None)
-    return replace(view, address="", raft="", addresses=None)
+    return replace(view, addresses=None)
 
 
 def _discovery_key(service: Service, login: LoginClaims | None) -> str:

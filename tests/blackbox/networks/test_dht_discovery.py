@@ -166,3 +166,19 @@ def test_the_setting_and_an_access_key_keep_a_device_out_of_the_dht(internet: In
     # A new invite remains as the remedy.
     ben.answer("join", ana.answer("invite", "create", "crew")["link"])
     team.check_sync(ana, ben)
+
+
+@pytest.mark.long
+def test_a_stranger_sees_only_the_public_address_at_which_a_tracker_has_joined(internet: Internet) -> None:
+    team = LaptopTeam(internet)
+    ana, ben = team.add("ana"), team.add("ben", maps_port=False)
+    team.go_to(ben, internet.backbone)
+    team.add_trackers(ben)
+    first_address = f"{ben.person.host.address}:"
+    team.go_to(ben, internet.backbone)
+    new_address = f"{ben.person.host.address}:"
+    wait_until(lambda: new_address in str(load_cluster(ana.person.home)), WAIT_SECONDS, "Ana knows it")
+    team.check_sync(ana, ben)
+    # The `cluster status` of earlier releases dials the listed address, without a login.
+    public_status = run_on(internet.host(), f"curl -sk https://{ana.router.address}:7000/v1/status")
+    assert first_address in public_status and new_address not in public_status
