@@ -8,6 +8,7 @@ from typing import NamedTuple
 from cluster.api.types import NodeView
 from trimaran.formatting import format_count
 from trimaran.hints import command_line
+from trimaran.network.addresses import is_local_url
 
 INVITE = command_line("invite create", tracker=True)
 NO_QUORUM = "no_quorum"  # The `reason` of a problem from a node that cannot reach a majority.
@@ -59,3 +60,14 @@ def describe_tracker_health(
     if tolerated == 0:
         return f"{summary}; another failure would block changes"
     return f"{summary}; tolerates {format_count(tolerated, 'failure')}"
+
+
+def only_public_tracker(running: Sequence[NodeView]) -> NodeView | None:
+    """Return the tracker without which the other trackers in homes could not connect to each other, if there is one."""
+    if not all(node.addresses for node in running):
+        return None
+    public = [node for node in running if not is_local_url(node.urls[0])]  # The current addresses come first.
+    others = [node for node in running if node not in public]
+    if len(public) != 1 or any(set(node.neighbours) - {public[0].id} for node in others):
+        return None
+    return public[0]

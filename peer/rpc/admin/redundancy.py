@@ -15,6 +15,7 @@ from urllib.parse import urlsplit
 import msgspec
 
 from cluster.api import types as t
+from cluster.api.tracker_health import only_public_tracker
 from peer.home.home import load_cluster
 from peer.rpc.admin.replication import device_label
 from peer.rpc.host import Host, handles
@@ -26,7 +27,6 @@ from trimaran.errors import (
 from trimaran.formatting import format_count, format_names
 from trimaran.hints import command_line
 from trimaran.home import has_tracker
-from trimaran.network.addresses import is_local_url
 from trimaran.rpc.replicas import Replicas
 
 GROUPS_CHECKED_MAX: Final = 50  # The most groups whose redundancy `status` checks.
@@ -91,15 +91,10 @@ async def tracker_redundancy_problem(host: Host, nodes: list[t.NodeView]) -> _Fa
 
 
 def _connectivity_problem(running: list[t.NodeView]) -> _Fault | None:
-    """Return why the trackers in homes depend on one of them, or None. Each two need a link, or a public address."""
-    if not all(node.addresses for node in running):
-        return None
-    public = [node for node in running if not is_local_url(node.urls[0])]  # The current addresses come first.
-    others = [node for node in running if node not in public]
-    if len(public) != 1 or any(set(node.neighbours) - {public[0].id} for node in others):
+    if (public := only_public_tracker(running)) is None:
         return None
     return _Fault(
-        f"only tracker {public[0].id} accepts connections from other networks, so the others cannot connect without it",
+        f"only tracker {public.id} accepts connections from other networks, so the others cannot connect without it",
         f"On another device with a tracker, turn on “Allow connections from other networks”, or run: {command_line('config', 'map_port', 'true')}",
     )
 

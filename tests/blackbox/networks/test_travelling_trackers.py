@@ -22,10 +22,10 @@ def office(team: LaptopTeam, *names: str) -> list[Laptop]:
     return [first, *others]
 
 
-def until_all_work(laptop: Laptop) -> None:
+def until_all_work(laptop: Laptop, verdict: str = "may fail: yes") -> None:
     def all_work() -> bool:
         result = laptop.person.run("cluster", "status")
-        return "may fail: yes" in result.stdout and "UNREACHABLE" not in result.stdout
+        return verdict in result.stdout and "UNREACHABLE" not in result.stdout
 
     wait_until(all_work, WAIT_SECONDS, f"{laptop.name} sees three working trackers")
 
@@ -131,7 +131,7 @@ def test_two_laptops_in_cafes_sync_through_a_tracker_without_the_folder(internet
     wait_until(lambda: team.leader() is ben, WAIT_SECONDS, "Ben's tracker leads")
     term = ben.tracker_status()["term"]
     for laptop in (ana, ben, cho):
-        until_all_work(laptop)
+        until_all_work(laptop, "may fail: NO. Only ben")
     assert "only tracker ben" in ana.answer("status")["redundancy"][0]["availability"]["reason"]
     old_ca = published_ca(cho)
     ana.answer("cluster", "rotate-ca", "--yes")

@@ -12,6 +12,7 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 
+from cluster.api.tracker_health import only_public_tracker
 from cluster.api.types import NodeView, Status, StatusResponse
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError, Unavailable
@@ -24,6 +25,7 @@ from trimaran_cli.output import Output
 FIRST_RESPONSE_SECONDS_MIN = 5.0
 SLOW_DISK = "its disk is slow: writes take several seconds, so changes may time out"
 INDIRECT = "it is connected to the other nodes, but accepts no connections from here"
+OFFLINE = "it does not answer, and no node that answers is connected to it"
 REPLACE = f"Replace it: `{command_line('cluster remove', 'NODE')}`, then `{command_line('invite create', tracker=True)}`"
 
 
@@ -66,6 +68,7 @@ class ClusterStatus(FrozenStruct):
     cluster_id: str
     version: str
     cluster_version: int
+    only_public_node: str | None = None  # The node without which the others, in homes, could not connect.
 
 
 def with_home_login(client: TrackerClient, options: HomeOptions) -> TrackerClient:
@@ -112,12 +115,17 @@ async def fetch_status(client: TrackerClient, *, node_seconds_max: float) -> Clu
     nodes = [_node_status(node, responses, failures, committed) for node in latest.nodes]
     ready_voters = sum(node.ready and node.is_voter for node in nodes)
     diverged = _diverged_nodes(responses.values())
+    has_spare_voter = latest.quorum and ready_voters - 1 > len(voters) // 2
+    hub = (
+        only_public_tracker([node for node in latest.nodes if node.id in voters]) if has_spare_voter else None
+    )
     return convert_struct(
         latest,
         ClusterStatus,
         nodes=nodes,
         leader=latest.leader if latest.quorum else None,
-        tolerates_one_failure=latest.quorum and ready_voters - 1 > len(voters) // 2,
+        tolerates_one_failure=has_spare_voter and hub is None,
+        only_public_node=hub.id if hub else None,
         equal_states=not diverged,
         diverged=diverged,
     )
@@ -168,7 +176,8 @@ def _node_status(
             address=node.address,
             raft=node.raft,
             is_voter=is_voter,
-            reason=failures[node.id],
+            # Another node often answers at the local address of a node in a home, which says nothing.
+            reason=OFFLINE if is_in_home else failures[node.id],
             is_in_home=is_in_home,
         )
     own_view = next((view for view in response.nodes if view.id == node.id), node)
@@ -239,6 +248,9 @@ def _advice(status: ClusterStatus) -> str:
         )
     if any(node.disk == "stalled" for node in status.nodes):
         return " Check the stalled disk. Its node recovers automatically when the disk does."
+    if status.only_public_node:
+        switch = command_line("config", "map_port", "true")
+        return f" Only {status.only_public_node} accepts connections from other networks. On another node's device, run: {switch}"
     if len({node.version for node in status.nodes if node.version}) > 1:
         return " The nodes run different versions. Upgrade the older ones."
     if sum(node.is_voter for node in status.nodes) == 2:
