@@ -67,7 +67,7 @@ async def lost(host: Host, device: str) -> r.LostDevice:
         except TrimaranError as error:
             warnings.append(
                 f"The CA was not rotated, so the lost device still controls the cluster. {error.message} "
-                "When all other trackers are online, declare the device lost again."
+                "When all other trackers are online, and connected to each other without that device, declare it lost again."
             )
     link, expires_at = await _remove_and_invite(host, user, found, listed)
 
@@ -78,7 +78,7 @@ async def lost(host: Host, device: str) -> r.LostDevice:
     # The list is read again, because a thief may have added a device meanwhile.
     with suppress(TrimaranError):
         listed = await devices.list_devices(host, user)
-    if others := [peer for peer in listed if not peer.current]:
+    if others := [peer for peer in listed if not peer.current and not peer.is_removed]:
         warnings.append(
             f"{user} still has these devices: {_names(others)}. If a thief has one, declare it lost too."
         )
