@@ -39,9 +39,8 @@ class _Fault(NamedTuple):
 
     reason: str
     fix: str
-    # Whether a member's device can help by offering to run a tracker. That is not offered if the trackers are servers.
-    needs_tracker: bool = False
-    home_trackers: int = 0  # The number of trackers, if they run on members' devices.
+    # How many members' devices can help by offering to run a tracker. That is not offered if the trackers are servers.
+    missing_trackers: int = 0
     is_degraded: bool = False  # Whether the trackers are already making up for one that is offline.
 
 
@@ -80,8 +79,7 @@ async def tracker_redundancy_problem(host: Host, nodes: list[t.NodeView]) -> _Fa
         return _Fault(
             f"that needs a tracker on 3 devices, and the cluster has {len(voters)}",
             f"Add one{where}: {invite}",
-            needs_tracker=is_on_devices,
-            home_trackers=len(voters) if is_on_devices else 0,
+            missing_trackers=3 - len(voters) if is_on_devices else 0,
         )
     spare = min(reversed(colocated), key=lambda node: node.role == "leader")  # The leader cannot be removed.
     return _Fault(
@@ -146,13 +144,12 @@ async def redundancy_by_group(
 def _redundancy(
     host: Host, group: str, risk: t.RiskResponse, of_trackers: _Fault | None, folders: list[r.SyncFolder]
 ) -> r.RedundancyStatus:
-    needs_tracker = of_trackers is not None and of_trackers.needs_tracker
-    if of_trackers is not None and needs_tracker:
-        of_trackers = of_trackers._replace(fix=_add_tracker_hint(group, risk, of_trackers.home_trackers))
+    missing_trackers = of_trackers.missing_trackers if of_trackers is not None else 0
+    if of_trackers is not None and missing_trackers:
+        of_trackers = of_trackers._replace(fix=_add_tracker_hint(group, risk, missing_trackers))
     which = "one more" if of_trackers is not None and of_trackers.is_degraded else "a"
     durability = _durability(group, risk, folders)
-    home_trackers = of_trackers.home_trackers if of_trackers is not None else 0
-    if home_trackers == 1 and durability.answer == "yes":
+    if missing_trackers == 2 and durability.answer == "yes":
         reason = "the files are, but the members and the history would be lost with the device that has the only tracker"
         durability = msgspec.structs.replace(durability, reason=reason)
     return r.RedundancyStatus(
@@ -164,8 +161,8 @@ def _redundancy(
         replication=_replication(group, risk) if risk.replicas else None,
         replicas=msgspec.convert(risk.replicas, list[r.Replica], from_attributes=True),
         tracker_offers=msgspec.convert(risk.tracker_offers, list[r.TrackerOffer], from_attributes=True),
-        needs_tracker=needs_tracker,
-        home_trackers=home_trackers,
+        needs_tracker=missing_trackers > 0,
+        missing_trackers=missing_trackers,
         tracker_candidates=risk.tracker_candidates,
         offer_failure=host.tracker_offer_failure,
     )
@@ -356,7 +353,7 @@ def _add_replica_hint(group: str, risk: t.RiskResponse) -> str:
     return f"Add one: {adding}"
 
 
-def _add_tracker_hint(group: str, risk: t.RiskResponse, tracker_count: int) -> str:
+def _add_tracker_hint(group: str, risk: t.RiskResponse, missing_trackers: int) -> str:
     """Return the next step towards a tracker on one more member's device."""
     for offer in risk.tracker_offers:
         if not offer.is_approved and not offer.offline_since:
@@ -365,7 +362,7 @@ def _add_tracker_hint(group: str, risk: t.RiskResponse, tracker_count: int) -> s
     if joining := [device_label(offer) for offer in risk.tracker_offers if offer.is_approved]:
         return f"Wait for {format_names(joining)} to join."
     offering = command_line("cluster offer", group)
-    if tracker_count == 1 and len(risk.tracker_candidates) == 1:
+    if missing_trackers == 2 and len(risk.tracker_candidates) == 1:
         return (
             "With two devices, a second tracker lets one of them travel, but sync then needs both to be on. "
             f"To add it, run on {device_label(risk.tracker_candidates[0])}: {offering}"

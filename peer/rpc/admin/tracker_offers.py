@@ -285,6 +285,6 @@ async def pending_approvals(host: Host, group: str, role: str | None) -> list[st
         # A member must not be able to prompt an operator for the CA's key when no tracker is needed.
         async with host.account() as account:
             problem = await tracker_redundancy_problem(host, (await account.trackers.status()).nodes)
-        if problem is not None and problem.needs_tracker:
+        if problem is not None and problem.missing_trackers:
             sentences += [f"{device_label(offer)} offers to keep {group} online." for offer in offers]
     return sentences

@@ -7,7 +7,14 @@ import { useActionWithOutcome } from "/lists.js";
 import { useQuery } from "/queries.js";
 import { approveReplica, nameOf } from "/replicas.js";
 import { canWrite, isAdmin } from "/roles.js";
-import { TrackerAdvice, TrackerProposal, answerOffer, offerDevice, stopTracker } from "/trackers.js";
+import {
+  TrackerAdvice,
+  TrackerProposal,
+  answerOffer,
+  offerDevice,
+  stopTracker,
+  hasOneTracker,
+} from "/trackers.js";
 
 const POLL_MS = 4_000; // No event reports that a tracker has joined, or that a replica has caught up.
 
@@ -70,14 +77,14 @@ export function Safety({ group, files, hasUnshared }) {
   let button = null;
   if (needsTracker && !device.is_operator && !ownOffer) {
     button = actionButton("Use this device", () => offerDevice(name, report));
-  } else if (device?.is_operator && report?.home_trackers !== 1) {
+  } else if (device?.is_operator && !hasOneTracker(report)) {
     button = actionButton("Stop using this device", stopTracker);
   }
   const durability = report && (hasUnshared ? withUnshared(report.durability) : report.durability);
   const sentences = [
     error && `The safety of ${name} cannot be checked right now.`,
     report && DURABILITY[durability.answer],
-    report?.home_trackers === 1 && ONLY_TRACKER,
+    hasOneTracker(report) && ONLY_TRACKER,
     report && AVAILABILITY[report.availability.answer],
     ownOffer && !ownOffer.is_approved && "This device's offer awaits approval.",
     ownOffer?.is_approved && "This device is starting its tracker.",

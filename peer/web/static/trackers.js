@@ -13,7 +13,10 @@ import { isAdmin } from "/roles.js";
 const TWO_DEVICES =
   "With two devices, a second tracker lets one of them travel, but sync then needs both to be on.";
 
-const hasTwoDevices = (report) => report.home_trackers === 1 && report.tracker_candidates.length === 1;
+/** Whether the only tracker runs on a member's device. */
+export const hasOneTracker = (report) => report?.missing_trackers === 2;
+
+const hasTwoDevices = (report) => hasOneTracker(report) && report.tracker_candidates.length === 1;
 
 /** Says on which devices to add trackers, and what that costs. */
 export function TrackerAdvice({ report }) {
@@ -21,7 +24,7 @@ export function TrackerAdvice({ report }) {
   if (hasTwoDevices(report)) {
     return html`<p>${TWO_DEVICES} To add it, on ${nameOf(report.tracker_candidates[0])}, ${steps}.</p>`;
   }
-  const suggested = report.tracker_candidates.slice(0, 3 - report.home_trackers);
+  const suggested = report.tracker_candidates.slice(0, report.missing_trackers);
   if (!suggested.length) {
     return html`<p>Invite more members, or add another device of yours. There, ${steps}.</p>`;
   }
@@ -35,7 +38,7 @@ export function TrackerAdvice({ report }) {
 export function TrackerProposal({ report, device }) {
   const [isClosed, setClosed] = useState(false);
   const [busy, error, run, clearError] = useAction();
-  const isDue = device.is_operator && report.home_trackers === 1 && report.tracker_candidates.length >= 2;
+  const isDue = device.is_operator && hasOneTracker(report) && report.tracker_candidates.length >= 2;
   if (!isDue || isClosed || device.is_tracker_proposal_closed) {
     return null;
   }
