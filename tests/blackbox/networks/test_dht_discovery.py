@@ -5,17 +5,20 @@ from __future__ import annotations
 import re
 import subprocess
 import sys
+from pathlib import Path
 
 import orjson
 import pytest
 
 from cluster.api.discovery_keys import info_hashes
+from cluster.node.data_folder import DataFolder
 from peer.home.home import load_cluster
 from testkit.network.internet import Internet
 from testkit.network.laptops import WAIT_SECONDS, Laptop, LaptopTeam
 from testkit.network.remote_team import person_on
 from testkit.network.routers import run_on
 from testkit.processes import wait_until
+from trimaran.home import tracker_folder
 
 pytestmark = pytest.mark.timeout(900)
 
@@ -27,6 +30,24 @@ from cluster.client.address_updates import call_daemon
 home = pathlib.Path(sys.argv[1])
 tls = peer_client_context(home / "ca.pem", home / "peer.pem", home / "peer.key")
 print(asyncio.run(call_daemon(tls, sys.argv[2], [sys.argv[3]])))
+"""
+
+# Greets a tracker as another node, on its API port. Prints the type of the response, if there is one.
+GREET_AS_NODE = """
+import socket, ssl, sys
+from cluster.raft.transport import codec, transport
+host, cluster_id, node_id, claimed_id, *certificate = sys.argv[1:]
+tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+tls.check_hostname, tls.verify_mode = False, ssl.CERT_NONE
+if certificate:
+    tls.load_cert_chain(*certificate)
+opened = tls.wrap_socket(socket.create_connection((host, 7000)), server_hostname=transport.SERVER_NAME)
+try:
+    opened.sendall(codec.encode(codec.Hello(codec.PROTOCOL, cluster_id, claimed_id, node_id, 1, [])))
+    response = opened.recv(4096)
+except OSError:
+    response = b""
+print(type(codec.decode_greeting(response[4:])).__name__ if response else "")
 """
 
 
@@ -182,3 +203,28 @@ def test_a_stranger_sees_only_the_public_address_at_which_a_tracker_has_joined(i
     # The `cluster status` of earlier releases dials the listed address, without a login.
     public_status = run_on(internet.host(), f"curl -sk https://{ana.router.address}:7000/v1/status")
     assert first_address in public_status and new_address not in public_status
+
+
+@pytest.mark.long
+def test_raft_on_the_open_port_needs_the_key_of_a_node(internet: Internet) -> None:
+    team = LaptopTeam(internet)
+    ana, ben, eve = team.add("ana"), team.add("ben"), team.add("eve")
+    team.add_trackers(ben)
+    status, bens_id = ana.tracker_status(), ben.tracker_status()["node"]
+    target = [ana.router.address, status["cluster_id"], status["node"], bens_id]
+
+    def response(*certificate: Path) -> str:
+        command = [
+            *eve.person.host.prefix,
+            sys.executable,
+            "-c",
+            GREET_AS_NODE,
+            *target,
+            *map(str, certificate),
+        ]
+        return subprocess.run(command, capture_output=True, text=True, check=True).stdout.strip()
+
+    assert response() == ""
+    assert response(eve.person.home / "peer.pem", eve.person.home / "peer.key") == "Reject"
+    bens = DataFolder(tracker_folder(ben.person.home))
+    assert response(bens.certificate, bens.key) == "Welcome"
