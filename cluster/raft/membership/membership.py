@@ -44,6 +44,7 @@ class Membership:
         self.connections = MemberConnections(connections, self._state)
         self._configurations = [_Logged(index, configuration)]  # Oldest first, and never empty.
         self._introduced: _Logged | None = None  # The newest configuration announced by another member.
+        self._introducer_key = ""  # The key of that member.
         # Removed nodes that have been notified under the current leader.
         self._notified: set[str] = set()
         self.is_removed = False
@@ -92,6 +93,9 @@ class Membership:
                 self._configurations.append(_Logged(index, decode_configuration(command)))
 
     def _activate(self) -> None:
+        if any(node.key_fingerprint == self._introducer_key for node in self.current.removed):
+            self._introduced = None  # A thief may have announced it, in order to keep access.
+            self._introducer_key = ""
         self._state.set_members(self.current.voters, self.current.learners)
         self._update_connections()
 
@@ -124,7 +128,9 @@ class Membership:
         leader. A node that was offline while every address changed would never find the leader.
         """
         is_new = self._introduced is None or m.index > self._introduced.entry_index
-        if self.current.find(node_id) is not None and m.index > self.current_index and is_new:
+        sender = self.current.find(node_id)
+        if sender is not None and m.index > self.current_index and is_new:
+            self._introducer_key = sender.key_fingerprint
             self._introduced = _Logged(m.index, decode_configuration(m.configuration))
             self._update_connections()
 
@@ -138,6 +144,9 @@ class Membership:
         for node in self.current.removed:
             if all(member.node_id != node.node_id for member in self._introduced_members()):
                 yield node
+
+    def _is_removed(self, node_id: str) -> bool:
+        return any(node.node_id == node_id for node in self._removed_nodes())
 
     def _introduced_members(self) -> tuple[NodeInfo, ...]:
         """Return the members that another member announced, unless this node's log has caught up since."""
@@ -156,7 +165,7 @@ class Membership:
 
     def notify_if_removed(self, node_id: str) -> bool:
         """Return whether a node has been removed, and notify it if the active configuration is committed."""
-        if not self.current.is_removed(node_id):
+        if not self._is_removed(node_id):
             return False
         if self.current_index <= self._state.commit_index:
             self._notified.add(node_id)
@@ -169,8 +178,7 @@ class Membership:
         Its key may have been stolen, so nothing that it sends may have an effect. Until the removal is committed, the
         node can still become the leader and overwrite it.
         """
-        is_removed = any(node.node_id == node_id for node in self._removed_nodes())
-        if not is_removed or not self.at(self._state.commit_index).is_removed(node_id):
+        if not self._is_removed(node_id) or not self.at(self._state.commit_index).is_removed(node_id):
             return False
         self.notify_if_removed(node_id)
         self.connections.hang_up_soon(node_id)

@@ -172,3 +172,25 @@ def test_introduction_without_a_last_index_does_not_rewind() -> None:
     node.receive("n3", Introduction(0, encode_configuration(Configuration(())), incarnation=7))
     node.advance(0.3)
     assert (node.fatal, node.core.state.match_index("n3")) == ([], node.core.state.last_index)
+
+
+def test_announcement_of_a_node_ends_with_its_removal() -> None:
+    node = leader_of_three()
+    planted = Configuration((info(1), info(2), info(3), info(9)))
+    node.receive("n3", Introduction(10**9, encode_configuration(planted)))
+    assert node.core.authorize("key9") == "n9"
+    change(node, "remove", info(3))
+    assert node.core.authorize("key9") is None
+    term = node.core.state.term
+    node.append([], term=term + 1, sender="n3")
+    assert node.core.state.term == term
+
+
+def test_lagging_node_does_not_turn_away_a_successor_with_the_same_id() -> None:
+    node = leader_of_three()
+    change(node, "remove", info(3))
+    node.receive("n2", Introduction(99, encode_configuration(Configuration((info(1), info(2), REINSTALLED)))))
+    node.sent.clear()
+    node.connect("n3")
+    assert node.of(Introduction) and not node.of(Removed)
+    assert node.core.authorize(info(3).key_fingerprint) is None
