@@ -91,7 +91,8 @@ class ConnectionOwner(Protocol):
 
     def ended(self, connection: Connection, reason: str) -> None: ...
 
-    def deliver(self, node_id: str, message: Message) -> None: ...
+    def deliver(self, node_id: str, fingerprint: str, message: Message) -> None:
+        """Pass a message on. Raise `FrameError` if the sender's key is no longer that of the node."""
 
     def deliver_note(self, fingerprint: str, note: Note) -> None: ...
 
@@ -157,7 +158,7 @@ class Connection(asyncio.Protocol):
                 elif isinstance(message := decode_message(body), Note):
                     self.owner.deliver_note(self.fingerprint, message)
                 else:
-                    self.owner.deliver(self.node_id, message)
+                    self.owner.deliver(self.node_id, self.fingerprint, message)
         except FrameError as error:
             self.end(str(error))
 

@@ -6,7 +6,8 @@
 * Routes: a node in a home has several addresses, which `LinkHooks` provides. Their TLS handshakes race, and only the
   winner is greeted, because parallel greetings would close each other as stale (see `Hello`).
 * Authentication: the remote node needs a certificate from the cluster's CA. `ConnectionEvents.authorize` must
-  accept the key of an incoming connection, and the key of an outgoing connection must match the dialled node.
+  accept the key of an incoming connection, and again for each message. The key of an outgoing connection must match
+  the dialled node.
 * Resource limits: an incoming connection is pending until its greeting is complete. The number, lifetime and
   frame size of pending connections are limited.
 * Delivery: a connection whose reader is too slow is closed, and Raft then retransmits whatever is still needed.
@@ -298,7 +299,10 @@ class Transport:
         for other in stale:
             other.end("the node reconnected")
 
-    def deliver(self, node_id: str, message: Message) -> None:
+    def deliver(self, node_id: str, fingerprint: str, message: Message) -> None:
+        # Raft knows senders only by id, and a new node may have taken the id since the greeting.
+        if self._events.authorize(fingerprint) != node_id:
+            raise FrameError("its key is no longer authorized")
         self._events.on_message(node_id, message)
 
     def deliver_note(self, fingerprint: str, note: Note) -> None:

@@ -171,6 +171,15 @@ async def test_messages_arrive_in_order_both_ways(world: World) -> None:
     assert not one.transport.send("n3", probe(1))
 
 
+async def test_open_connection_ends_when_its_key_is_no_longer_authorized(world: World) -> None:
+    one, two = await world.pair()
+    del world.members[one.credentials.fingerprint]
+    world.credentials("n1", "successor")
+    assert one.transport.send("n2", probe(1))
+    await until(lambda: "-n1" in two.events)
+    assert not two.messages
+
+
 async def test_simultaneous_dialling_delivers_each_message_once(world: World) -> None:
     one, two = await world.node("n1"), await world.node("n2")
     one.transport.dial(two.info)
