@@ -18,7 +18,7 @@ from typing import Final
 from cluster.api.certificates import CertificateError
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
-from peer.errors import is_rejection, translate_tracker_error
+from peer.errors import is_rejection, is_unreachable_or_unknown, translate_tracker_error
 from peer.home.identity import Identity
 from peer.home.records import GroupKey
 from peer.swarm.cluster_clock import ClusterClock
@@ -58,6 +58,7 @@ class Credentials:
         self._generations: dict[str, object] = {}
         self._expired: set[str] = set()  # Groups whose token expiry has been reported to `events`.
         self._renewing: set[str] = set()  # Groups with a renewal in flight.
+        self._has_certify_failed = False
         self._certify_at = 0.0  # The earliest time of the next certificate request, on the monotonic clock.
         self.login_error: TrackerError | None = None  # Set once the login has ended.
 
@@ -226,10 +227,13 @@ class Credentials:
 
     async def try_to_certify(self) -> None:
         """Call `certify`, and log a failure instead of raising it. `renew_due` retries later."""
+        self._has_certify_failed = False
         try:
             await self.certify()
         except TrackerError as error:
             log.debug("no certificate yet: %s", error.message)
+            # A laptop often starts without a quorum, and other peers reject a certificate from a former CA.
+            self._has_certify_failed = is_unreachable_or_unknown(error)
         except (OSError, CertificateError) as error:
             log.warning("the new certificate cannot be used: %s", error)
 
@@ -247,7 +251,8 @@ class Credentials:
                 self._renewing.add(group)
                 self._tasks.start(self._try_to_renew_token(group))
         now = time.monotonic()
-        if self.login_error is None and now >= self._certify_at and self._identity.renewal_in_seconds() <= 0:
+        is_due = self._has_certify_failed or self._identity.renewal_in_seconds() <= 0
+        if self.login_error is None and now >= self._certify_at and is_due:
             self._certify_at = now + self._certify_seconds
             self._tasks.start(self.try_to_certify())
 
