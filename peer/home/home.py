@@ -32,6 +32,7 @@ import os
 import shutil
 import time
 from collections.abc import Container, Iterable, Sequence
+from itertools import chain
 from pathlib import Path
 
 import msgspec
@@ -189,22 +190,29 @@ class HomeCluster(FrozenStruct):
     # The last tracker to respond is embedded in a member's home, so its address may change.
     is_in_a_home: bool = False
     discovery_key: str = ""  # With this key, the device finds the trackers in the DHT.
-    # Public URLs that left the membership with a node in a home. A call would tell its owner where this device is.
+    # The public URLs of each node in a home, by key, as of the last status from a node with a quorum.
+    public_urls: dict[str, tuple[str, ...]] = msgspec.field(default_factory=dict)
+    # Those of removed nodes. A call would tell the former owner where this device is.
     former_node_urls: tuple[str, ...] = ()
 
     def succeeding(self, previous: HomeCluster) -> HomeCluster:
-        """Return this record with what the previous one knows about removed nodes, and its discovery key if needed."""
-        removed_keys = set(previous.node_keys) - set(self.node_keys)
-        former_keys = {*previous.former_node_keys, *removed_keys} - set(self.node_keys)
+        """Return this record with what the previous one knows about removed nodes, and what its status has left out."""
+        former_keys = {*previous.former_node_keys, *previous.node_keys} - set(self.node_keys)
+        public_urls = {
+            key: urls or previous.public_urls.get(key, ()) for key, urls in self.public_urls.items()
+        }
+        public_urls = public_urls or previous.public_urls
+        current_urls = {*self.node_urls, *chain(*public_urls.values())}
         former_urls = set(previous.former_node_urls)
-        # Only a complete status from a node with a quorum has a discovery key. A new tracker that knows no public
-        # address may have inherited the port that was forwarded to the old one.
-        if removed_keys and self.discovery_key and not all(map(is_local_url, self.node_urls)):
-            former_urls.update(url for url in previous.node_urls if not is_local_url(url))
+        # A new tracker that knows no public address may have inherited the port that was forwarded to the old one.
+        if not all(map(is_local_url, current_urls)):
+            for key in previous.public_urls.keys() - public_urls.keys():
+                former_urls.update(previous.public_urls[key])
         return msgspec.structs.replace(
             self,
             former_node_keys=tuple(sorted(former_keys)),
-            former_node_urls=tuple(sorted(former_urls - set(self.node_urls))),
+            public_urls=public_urls,
+            former_node_urls=tuple(sorted(former_urls - current_urls)),
             discovery_key=self.discovery_key or previous.discovery_key,
         )
 

@@ -43,6 +43,7 @@ from peer.settings import PeerSettings
 from state_machine.schema.names import is_key_user
 from trimaran.errors import TrimaranError
 from trimaran.hints import command_line
+from trimaran.network.addresses import is_local_url
 from trimaran.reports import LoginResult
 
 log = logging.getLogger("trimaran.peer")
@@ -54,13 +55,18 @@ _NEXT_LOGIN_FILE: Final = "next-login.pem"
 
 
 def _cluster_of(user: str, trackers: list[str], status: StatusResponse) -> HomeCluster:
+    public_urls = {
+        node.key_fingerprint: tuple(url for url in node.addresses or () if not is_local_url(url))
+        for node in status.nodes
+    }
     return HomeCluster(
         user=user,
         trackers=tuple(trackers),
         node_keys=tuple(node.key_fingerprint for node in status.nodes if node.role != "removed"),
         node_urls=tuple(url for node in status.nodes if node.role != "removed" for url in node.urls),
         is_in_a_home=bool(status.addresses),  # Only a tracker on a member's device reports its addresses.
-        # Without a quorum, the key may be an old one.
+        # Without a quorum, the key and the membership may be old ones.
+        public_urls=public_urls if status.quorum else {},
         discovery_key=status.discovery_key if status.quorum else "",
     )
 

@@ -28,20 +28,24 @@ def test_a_removed_successor_stays_rejected() -> None:
     assert not with_nodes(OLD).succeeding(after_removal).is_successor("new", HANDOVER)
 
 
-def in_homes(urls_by_key: dict[str, str], discovery_key: str = "key") -> HomeCluster:
-    urls = tuple(urls_by_key.values())
-    return HomeCluster(
-        user="ana", trackers=urls, node_keys=tuple(urls_by_key), node_urls=urls, discovery_key=discovery_key
-    )
+ANAS, BENS = "https://11.0.0.1:7000", "https://11.0.0.2:7000"
+
+
+def in_homes(**public_urls: tuple[str, ...]) -> HomeCluster:
+    return HomeCluster(user="ana", trackers=(), node_keys=tuple(public_urls), public_urls=public_urls)
 
 
 def test_the_public_address_of_a_removed_node_is_avoided_until_it_is_listed_again() -> None:
-    anas, bens = "https://11.0.0.1:7000", "https://11.0.0.2:7000"
-    both = in_homes({"ana": anas, "ben": bens})
-    without_ben = in_homes({"ana": anas}).succeeding(both)
-    assert without_ben.former_node_urls == (bens,)
-    assert in_homes({"ana": anas}).succeeding(without_ben).former_node_urls == (bens,)
+    both = in_homes(ana=(ANAS,), ben=(BENS,))
+    without_ben = in_homes(ana=(ANAS,)).succeeding(both)
+    assert without_ben.former_node_urls == (BENS,)
+    assert in_homes(ana=(ANAS,)).succeeding(without_ben).former_node_urls == (BENS,)
     assert not both.succeeding(without_ben).former_node_urls
+    assert not in_homes(new=()).succeeding(both).former_node_urls, "the device would know no other way in"
 
-    assert not in_homes({"ana": anas}, discovery_key="").succeeding(both).former_node_urls
-    assert not in_homes({"ana": "https://192.168.1.2:7000"}).succeeding(both).former_node_urls
+
+def test_an_incomplete_status_neither_causes_nor_hides_a_removal() -> None:
+    withheld = in_homes(ana=(), ben=()).succeeding(in_homes(ana=(ANAS,), ben=(BENS,)))
+    without_quorum = with_nodes("ana").succeeding(withheld)
+    assert not without_quorum.former_node_urls
+    assert in_homes(ana=()).succeeding(without_quorum).former_node_urls == (BENS,)
