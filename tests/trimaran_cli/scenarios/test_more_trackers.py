@@ -48,7 +48,9 @@ def test_three_machines_get_a_tracker_each(ana: Person, person: Callable[[str], 
         parse_invite_link(link).tracker
         != parse_invite_link(ben.answer("invite", "create", "band")["link"]).tracker
     ), "that tracker is off"
-    assert "-1 offline); another failure would block changes" in cho.run("status").stdout
+    # A tracker in a home counts as online until each of the others has reported the end of its link.
+    offline = "-1 offline); another failure would block changes"
+    wait_until(lambda: offline in cho.run("status").stdout, 60, "the status names the stopped tracker")
 
     # The machine was stolen. The commands that `device remove` suggests work as printed.
     said = desktop.run("device", "remove", stolen).stderr
