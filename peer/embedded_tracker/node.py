@@ -132,15 +132,18 @@ def write_hints(folder: DataFolder, urls: Sequence[str]) -> None:
     write_durably(folder.hints_file, "\n".join(urls).encode())
 
 
-def delete_tracker(home: Path) -> None:
+def delete_tracker(home: Path, node_id: str) -> None:
     """Delete the data of a stopped tracker that is no member of the cluster, including the CA's key. Blocks."""
     deleted = home / "tracker-deleted"  # The rename keeps a crash from leaving half a tracker.
-    shutil.rmtree(deleted, ignore_errors=True)
     if recorded_data_folder(home) == tracker_folder(home).absolute():
         (home / FOLDER_NOTE).unlink()
-    tracker_folder(home).rename(deleted)
-    sync_folder(home)
-    shutil.rmtree(deleted)
+    # A tracker that has already learned of its removal has been set aside.
+    for folder in (tracker_folder(home), *home.glob(f"{moved_tracker_folder(home).name}*")):
+        if DataFolder(folder).settings.exists() and load_config(folder).node_id == node_id:
+            shutil.rmtree(deleted, ignore_errors=True)
+            folder.rename(deleted)
+            sync_folder(home)
+            shutil.rmtree(deleted)
 
 
 def _node_id(suffix: str) -> str:

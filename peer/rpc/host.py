@@ -80,9 +80,8 @@ class Host(SessionEvents, ABC):
         self.open_session: LocalSession | None = None  # None until `session` is first called.
         self.watchdog = Watchdog(Timings().watchdog_seconds)  # The engine sets its own interval.
         self.needed_until = 0.0  # The daemon is not idle before this `time.monotonic()`.
-        self.tracker_offer_failure = (
-            ""  # Why this device's last offer to run a tracker has failed, and what to do.
-        )
+        # Why this device's last offer to run a tracker has failed, and what to do.
+        self.tracker_offer_failure = ""
         self.key_sign_in_lock = asyncio.Lock()  # Serializes logins with an access key.
         self.on_reconfigured: Callable[[], None] = lambda: (
             None
@@ -225,7 +224,7 @@ class Host(SessionEvents, ABC):
         """Run the home's tracker, if it has one, until the daemon exits. Raises `NodeError`."""
 
     @abstractmethod
-    async def delete_tracker(self) -> None:
+    async def delete_tracker(self, node_id: str) -> None:
         """Stop the home's tracker, and delete its data. It must be no member of the cluster. Raises `OSError`."""
 
     @abstractmethod

@@ -38,9 +38,8 @@ from trimaran.network.resolver import CachingResolver
 log = logging.getLogger("cluster.raft.transport")
 
 _LASTING_SECONDS: Final = 0.5  # A connection that ends sooner counts as a failed attempt.
-SERVER_NAME: Final = (
-    "raft.trimaran.invalid"  # The TLS server name (SNI) that selects Raft on a node's API port.
-)
+# The TLS server name (SNI) that selects Raft on a node's API port.
+SERVER_NAME: Final = "raft.trimaran.invalid"
 ALPN_PROTOCOL: Final = "trimaran-raft"
 
 

@@ -216,7 +216,7 @@ async def _leave_cluster(host: Host) -> r.StoppedTracker:
             other = await _find_any(trackers, status.cluster_id, others, urls)
         if len(others) < len(status.nodes):
             await _remove_node(host, node, other.url)
-    await host.delete_tracker()
+    await host.delete_tracker(node.node_id)
     if (own_url := tracker_loopback_url(node)) in host.options.tracker_urls:
         await _use_trackers(host, [other.url, *(url for url in host.options.tracker_urls if url != own_url)])
     return r.StoppedTracker(tracker=node.node_id, remaining=[view.id for view in others])
@@ -249,11 +249,12 @@ async def _remove_node(host: Host, node: NodeConfig, other_url: str) -> None:
     if not folder.operator.exists():
         name = signed_in_user(options.home_folder) or node.node_id
         await issue_operator_certificate(options, folder.path, name, None)
+    operator_key = _key_of(folder.operator)  # The folder is set aside after the removal.
     async with tracker_client(options, certificate=(folder.operator, folder.operator_key)) as client:
         operator = client.with_timeout(REMOVAL_SECONDS_MAX)
         await operator.send_to(other_url, t.RemoveNode(node.node_id))
         # A removal spares the operator who has asked for it.
-        await operator.send_to(other_url, c.RevokeOperator(_key_of(folder.operator)))
+        await operator.send_to(other_url, c.RevokeOperator(operator_key))
 
 
 def _key_of(certificate: Path) -> str:

@@ -254,10 +254,14 @@ def test_a_device_whose_tracker_was_removed_closes_its_port_and_can_offer_again(
 
 
 @pytest.mark.long
-def test_a_tracker_can_leave_after_its_user_has_logged_out(internet: Internet) -> None:
+def test_a_tracker_can_leave_over_a_slow_link_after_a_logout(internet: Internet) -> None:
     team = LaptopTeam(internet)
+    internet.delay_seconds = (
+        0.2  # The daemon then sets the removed tracker aside before the command deletes it.
+    )
     ana, ben = team.add("ana"), team.add("ben")
     team.add_trackers(ben)
     assert "still runs a tracker" in ben.person.run("logout").stderr
     assert ben.answer("cluster", "leave", "--yes")["remaining"] == ["ana-1"]
-    assert len(ana.tracker_status()["nodes"]) == 1 and not has_tracker(ben.person.home)
+    assert len(ana.tracker_status()["nodes"]) == 1
+    assert not list(ben.person.home.rglob("ca.key"))

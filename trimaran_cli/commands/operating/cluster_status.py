@@ -47,9 +47,8 @@ class NodeStatus(FrozenStruct):
     clock_ahead_ms: int = 0  # Negative if its clock is behind.
     cut_off_from: tuple[str, ...] = ()  # The nodes to which this node has no connection.
     disk: str | None = None  # "ok", "slow" or "stalled". A node with a stalled disk is not ready.
-    is_indirect: bool = (
-        False  # It accepts no connection from here, so its status is what the other nodes know.
-    )
+    # It accepts no connection from here, so its status is what the other nodes know.
+    is_indirect: bool = False
     is_in_home: bool = False
 
 
