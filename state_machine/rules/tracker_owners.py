@@ -101,7 +101,7 @@ def put_discovery_secret(state: State, command: PutDiscoverySecret, draft: Draft
 class Team:
     """The users whose devices may learn where the nodes in homes are, which tells where their owners are.
 
-    They are the members of the groups of those owners, and whoever shares a group with such a member. A removed member
+    They are the members of the groups of those owners, and the users who share a group with such a member. A removed member
     keeps the account and can create groups, but is outside the team.
 
     An instance remembers the groups that it has examined, so discard it when the state may have changed.

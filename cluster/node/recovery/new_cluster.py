@@ -122,7 +122,7 @@ async def restore(
         authority = ClusterAuthority.make(secrets.token_hex(8))
         state.machine.state.discovery_secrets.discard(
             DISCOVERY_SECRET
-        )  # Whoever has the old CA's key has it too.
+        )  # It was stored beside the old CA's key.
     else:
         authority = _saved_authority(description, ca_key, passphrase)
     shutil.rmtree(folder.raft, ignore_errors=True)  # Remove the leftovers of an interrupted attempt.

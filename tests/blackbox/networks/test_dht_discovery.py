@@ -190,7 +190,9 @@ def test_the_setting_and_an_access_key_keep_a_device_out_of_the_dht(internet: In
 
 
 @pytest.mark.long
-def test_a_stranger_sees_only_the_public_address_at_which_a_tracker_has_joined(internet: Internet) -> None:
+def test_the_open_status_has_only_the_public_address_at_which_a_tracker_has_joined(
+    internet: Internet,
+) -> None:
     team = LaptopTeam(internet)
     ana, ben = team.add("ana"), team.add("ben", maps_port=False)
     team.go_to(ben, internet.backbone)
