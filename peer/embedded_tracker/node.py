@@ -266,11 +266,9 @@ def tracker_report(home: Path, nodes: Mapping[str, bool]) -> str:
             f"It was moved from another device, so it does not contact members. If the move is permanent, send a member a new invite: {command_line('invite create', 'GROUP')}"
         )
     elif folder.external_url() == "":  # The router was asked and provided no port. None means not asked.
-        effect = (
-            "invites work only in this network"
-            if is_alone
-            else "it accepts connections only from this network"
-        )
+        effect = "invites work only in this network"
+        if len(nodes) > 1:  # Invites then name the other trackers too.
+            effect = "it accepts connections only from this network"
         sentences.append(f"The router forwards no port to it, so {effect}.")
     elif is_alone and last is not None and datetime.now(UTC) - last > SILENCE:
         sentences.append(

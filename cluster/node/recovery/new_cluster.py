@@ -120,9 +120,8 @@ async def restore(
     check_is_new(folder)  # The review may have waited for the operator.
     if new_ca:
         authority = ClusterAuthority.make(secrets.token_hex(8))
-        state.machine.state.discovery_secrets.discard(
-            DISCOVERY_SECRET
-        )  # It was stored beside the old CA's key.
+        # The secret was stored beside the old CA's key.
+        state.machine.state.discovery_secrets.discard(DISCOVERY_SECRET)
     else:
         authority = _saved_authority(description, ca_key, passphrase)
     shutil.rmtree(folder.raft, ignore_errors=True)  # Remove the leftovers of an interrupted attempt.

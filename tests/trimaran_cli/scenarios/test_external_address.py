@@ -52,6 +52,7 @@ async def test_invites_track_the_external_address_of_the_router(
             tmp_path,
             Supervisor(Watchdog(5.0)),
             TrackerNetwork(map_port=True, advertise=(), lan_discovery=False, dht_discovery=False),
+            on_set_aside=lambda: None,
         ),
         tracker_client(common) as client,
     ):
