@@ -66,8 +66,11 @@ async def test_even_the_slowest_sender_delivers_something_in_each_response(
 async def test_the_status_counts_all_missing_files(devices: Devices, tmp_path: Path) -> None:
     ana, ben = await devices.add("ana"), await devices.add("ben")
     files = {f"{number:03}": os.urandom(20_000) for number in range(250)}
-    await ana.share(write(tmp_path / "labels", files | {"twin": files["000"]}))
+    await ana.share(write(tmp_path / "labels", files | {"twin": files["249"]}))
     await ana.limit(upload=1024)
     await ben.sync.add("boats/labels", tmp_path / "bens")
-    report = await ben.until_sync(lambda folder: folder.missing)
-    assert len(report.missing) <= 100 and report.missing_count == 251
+    # The first files pass the limit at once, and may be in place before the first report.
+    report = await ben.until_sync(
+        lambda folder: folder.missing_count == 251 - len(list((tmp_path / "bens").glob("[0-9t]*")))
+    )
+    assert 0 < len(report.missing) <= 100 and report.missing_count > 200
