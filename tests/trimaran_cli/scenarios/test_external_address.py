@@ -40,10 +40,10 @@ async def test_invites_track_the_external_address_of_the_router(
     for name, value in {
         "nat_pmp.request_mapping": router,
         "_request_by_upnp": router,
-        "RENEW_SECONDS": 0,
         "RENEW_SECONDS_MIN": 0.05,
     }.items():
         monkeypatch.setattr(f"peer.router.port_mapping.{name}", value)
+    monkeypatch.setattr("peer.embedded_tracker.node.MAPPING_RENEW_SECONDS", 0)
     common = create_tracker(CommonOptions(home=tmp_path), free_base_port(1))
     save_pending_login(tmp_path, "ana", new_login(new_key(), "pc"))
 
