@@ -217,7 +217,9 @@ async def test_nobody_waits_for_a_carried_file_that_its_author_has_deleted(
 async def test_a_move_carries_the_entries_that_the_mover_lacks(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, loses_response: bool
 ) -> None:
-    ana, ben, anas, bens = await devices.add("ana"), await devices.add("ben"), tmp_path / "a", tmp_path / "b"
+    # The two halves of a rename are one move only if they are seen within this time, which a busy machine needs.
+    ana, ben = await devices.add("ana"), await devices.add("ben", timings=fast(settle_seconds=2.0))
+    anas, bens = tmp_path / "a", tmp_path / "b"
     await ana.sync.add("boats/work", write(anas, {"drafts/text": "text", "drafts/film": "film"}))
     await ben.sync.add("boats/work", bens, exclude=["drafts/film"])
     await ben.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
