@@ -53,6 +53,11 @@ def format_user(user: str) -> str:
     return user.rpartition(":")[0] if user.startswith("key:") else user
 
 
+def format_device(user: str, device: str) -> str:
+    """Name a person's device in a sentence, such as `ana's laptop`. Commands take USER/DEVICE instead."""
+    return f"{format_user(user)}'s {'device' if device == user else device}"
+
+
 def format_parameters(parameters: Mapping[str, str | int]) -> str:
     """Format the parameters of an audit log entry, such as "user=ben, role=reader"."""
     return ", ".join(f"{name}={value}" for name, value in parameters.items())
