@@ -75,12 +75,12 @@ def bad_manifest(file: t.FileView | Entry, error: ValueError) -> TrimaranError:
         by_author = f" by {format_user(file.shared_by)}" if isinstance(file, t.FileView) else ""
         go_back = command_line("restore", share_label(file), previous=True)
         return ConflictError(
-            f"{share_label(file)} was published{by_author} with a later release than this one ({__version__}). Nothing was "
+            f"{share_label(file)} was shared{by_author} with a later release than this one ({__version__}). Nothing was "
             f"written. To receive it, upgrade Trimaran. If there is no later release, an editor can undo it: {go_back}",
             code="upgrade-needed",
         )
     return IntegrityError(
-        f"The manifest of {share_label(file)} cannot be used: {error}.",
+        f"The file list of {share_label(file)} cannot be used: {error}.",
         code="bad-manifest",
         hint="Nothing was written. Ask the member who shared the file to share it again.",
     )

@@ -53,7 +53,7 @@ class ManifestFetches:
         for oldest in list(self._fetches)[:-FETCHES_MAX]:
             self._fetches.pop(oldest).cancel()
         raise UnfinishedError(
-            f"The manifest of {share_label(file)} is still being fetched.",
+            f"The file list of {share_label(file)} is still being fetched.",
             code="still-fetching",
             hint="Try again in a moment.",
         )

@@ -68,7 +68,7 @@ class ManifestQuota:
                 await self._reclaim(group, purpose, account)
                 if offers.pieces_after_offer(group, version) > PIECES_MAX:
                     raise NoSpaceError(
-                        f"the versions that {format_user(publisher)} has published are too large in total; "
+                        f"the versions that {format_user(publisher)} has shared are too large in total; "
                         "remove some of them, or download this one with `get`",
                         code="over-quota",
                     )

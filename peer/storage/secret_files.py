@@ -39,7 +39,7 @@ class _SecretFolder(Struct, frozen=True):
 
 _SECRET_FOLDERS: Final = (
     _SecretFolder(
-        "the home of a peer, with its keys",
+        "Trimaran's own data, with its keys",
         HOME_MARKERS,
         re.compile(
             r"peer\.key|(next-)?login\.pem|links|linked|manifests|history|restored"

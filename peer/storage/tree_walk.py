@@ -271,7 +271,7 @@ class _Walk:
             raise PathError(relative, "a special file (socket, pipe or device)")
         parent_device, _ = ancestors[-1]
         if self._options.skips_mounts and is_folder and not is_link and status.st_dev != parent_device:
-            raise PathError(relative, "a mount point; sync it as a share of its own")
+            raise PathError(relative, "a mount point; sync it as a folder of its own")
         # A certificate file that was shared before may have gained its private key since, and a link may point to
         # another file now.
         needs_check = target is None and (is_new or is_link or has_key_suffix(relative))

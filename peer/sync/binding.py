@@ -84,11 +84,11 @@ class Binder:
             await self._copies.save_or_forget(live)
         elif other is None:
             if base is None:  # A share without the lost one's history would leave its mirrors behind.
-                message = f"the trackers have lost {copy.label}; a device that has it must publish it again"
+                message = f"the trackers have lost {copy.label}; a device that has it must share it again"
                 raise ConflictError(message, code="ahead")
             # The member who creates the share owns it, and servers may deploy it.
             if base.editors != "all" and base.owner != self._agent.user:
-                message = f"the trackers have lost {copy.label}; its owner must publish it again"
+                message = f"the trackers have lost {copy.label}; its owner must share it again"
                 raise ConflictError(message, code="ahead")
             await self._divergent.merge(
                 live, situation, MergeVersions(0, version_key(base), version_key(base))

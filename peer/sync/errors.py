@@ -128,7 +128,7 @@ def paused(copy: WorkingCopy) -> TrimaranError:
 def gave_up(copy: WorkingCopy, reason: str) -> TrimaranError:
     """Return the error for a `get` that has waited too long for a peer."""
     if not copy.staging:
-        hint = "Try again when a peer that has it is reachable. Nothing was written."
+        hint = "Try again when a device that has it is reachable. Nothing was written."
         return UnfinishedError(
             f"{copy.label} cannot be downloaded now: {reason}.", code="no-peers", hint=hint
         )
@@ -192,13 +192,13 @@ def stale_copy(copy: WorkingCopy, head: t.FileView, *, is_own_work: bool) -> Tri
 
 def withdrawn_before_restore(copy: WorkingCopy) -> TrimaranError:
     message = "the trackers have lost this version, and it may have withdrawn files"
-    return ConflictError(f"{message}; to publish it anyway: {_forced_share(copy)}", code="ahead")
+    return ConflictError(f"{message}; to share it anyway: {_forced_share(copy)}", code="ahead")
 
 
 def maybe_withdrawn(folder: FolderConfig) -> TrimaranError:
     return ConflictError(
         "the last version from this device may have been withdrawn; remove the files that must not be "
-        f"published again, and then run `{command_line('sync remove', folder.target, folder.path)}` "
+        f"shared again, and then run `{command_line('sync remove', folder.target, folder.path)}` "
         f"and `{command_line('sync add', folder.target, folder.path)}`",
         code="maybe-withdrawn",
     )
@@ -207,7 +207,7 @@ def maybe_withdrawn(folder: FolderConfig) -> TrimaranError:
 def name_in_use(copy: WorkingCopy) -> TrimaranError:
     """Return the transient error for a rename whose target another working copy is about to vacate."""
     return UnfinishedError(
-        f"not renamed from {copy.top} yet: another share has to give up the name", code="name-in-use"
+        f"not renamed from {copy.top} yet: another file or folder has to give up the name", code="name-in-use"
     )
 
 
@@ -234,7 +234,7 @@ def already_synced(path: Path, other: FolderConfig) -> TrimaranError:
 
 def move_target_exists(folder: FolderConfig, path: str) -> TrimaranError:
     return ConflictError(
-        f"{path} belongs to another share, or differs from {folder.path}. Nothing was changed.",
+        f"{path} belongs to another shared file or folder, or differs from {folder.path}. Nothing was changed.",
         code="target-exists",
         hint=f"Choose a new path or an exact copy. To merge the files, add that path after `{command_line('sync remove', folder.target, folder.path)}`.",
     )

@@ -28,7 +28,7 @@ from peer.sync.state.local_state import Change
 from trimaran.system.durable_files import sync_open_folder
 from trimaran.system.entries import PROCESS_UMASK, Tree, link_status, rename_new
 
-_MOVED: Final = PathIssue("moved", "it was moved here, and the group's changes follow once that is published")
+_MOVED: Final = PathIssue("moved", "it was moved here, and the group's changes follow once that is shared")
 
 
 def local_moves(index: Index, copy: WorkingCopy, changes: Mapping[str, Change]) -> Moves:

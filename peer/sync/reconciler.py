@@ -160,7 +160,7 @@ class Reconciler:
         if (download := live.download) is not None:
             progress = download.progress()
             if download.is_stalled:
-                code, message = progress.reason_code or "stalled", progress.message or "no peer is sending"
+                code, message = progress.reason_code or "stalled", progress.message or "no device is sending"
                 return s.Status(SyncState.WAITING, code, message)
             if progress.state is State.DOWNLOADING:
                 return SYNCING

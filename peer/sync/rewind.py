@@ -175,7 +175,7 @@ class Rewinder:
         views.track(copy.group, copy.share_id)
         await views.wait_for_histories(copy.group, [copy.share_id])
         if (history := situation.history) is None:
-            raise UnavailableError("waiting for the share's history", code="cluster-unavailable")
+            raise UnavailableError("waiting for its history", code="cluster-unavailable")
         current = [history[-1], copy.base or history[-1]]
         return [version for version in reversed(history) if any(other.includes(version) for other in current)]
 

@@ -194,7 +194,7 @@ async def _next_block(blocks: AsyncIterator[bytes | memoryview]) -> bytes | memo
             return await anext(blocks, None)
     except TimeoutError:
         raise UnavailableError(
-            "The peers that have this file are too slow for a preview.",
+            "The devices that have this file are too slow for a preview.",
             code="too-slow",
             hint="Try again, or download the file.",
         ) from None

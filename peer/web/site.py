@@ -72,7 +72,7 @@ def create_app(index_file: str, hostname: str, is_valid: Callable[[str], bool]) 
         # The lock keeps another user's requests from occupying all worker threads.
         async with user_check_lock:
             if not await _is_from_same_user(request):
-                return reject(403, "other-user", "Only the OS user who runs the daemon can use the web UI.")
+                return reject(403, "other-user", "Only the OS user who runs Trimaran can use the web UI.")
         connections.mark(request.protocol, "logged-in" if is_valid(bearer_token(request)) else "same-user")
         return _check_request(request, hostname, is_valid)
 

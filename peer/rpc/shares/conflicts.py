@@ -117,7 +117,7 @@ def _reject_private(live: LiveCopy, conflict_copy: str) -> None:
     is_private = conflict_copy in observation.ignored or (issue is not None and issue.code == "secrets")
     if is_private and live.synced_folder is not None and live.synced_folder.publishes:
         raise DeniedError(
-            f"{conflict_copy!r} is private, and renaming it could publish it. Nothing was changed.",
+            f"{conflict_copy!r} is private, and renaming it could share it. Nothing was changed.",
             code="private-path",
             hint="If the group may have it, rename it yourself.",
         )

@@ -153,7 +153,7 @@ def _move(store: Store, live: LiveCopy, path: str, new_path: str) -> None:
         )
     if private := private_paths.exposed_by_move(source, target):
         raise DeniedError(
-            f"This would publish {path_in_share(private)}, which is ignored, excluded or secret. Nothing was changed.",
+            f"This would share {path_in_share(private)}, which is ignored, excluded or secret. Nothing was changed.",
             code="private-path",
             hint="Move that file out of the folder first.",
         )

@@ -95,7 +95,7 @@ async def history(host: Host, shared: str) -> r.History:
     if max(sizes, default=0) > bytes_max:
         warnings.append(
             f"Files over {format_size(bytes_max)} are too large for this device's history. "
-            "To keep their earlier versions, the group needs a replica."
+            "To keep their earlier versions, the group needs a device that stores its whole history."
         )
     return r.History(changes=changes, warnings=warnings)
 

@@ -55,7 +55,7 @@ def check_neighbours(
         is_unchecked_link = is_link(entry) and not patterns.match(path_in_share(path))
         if is_unchecked_link and private_paths.may_capture(path, entry.readlink().as_posix()):
             raise DeniedError(
-                f"The link {path!r} could publish what you write to a private path. Nothing was changed.",
+                f"The link {path!r} could share what you write to a private path. Nothing was changed.",
                 code="unsafe-link",
             )
 

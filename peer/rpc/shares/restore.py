@@ -246,11 +246,9 @@ async def _update_send_only_folders(host: Host, head: t.FileView) -> r.RestoredF
                 async with asyncio.timeout(engine.timings.restore_wait_seconds):
                     await get_with_consent(host, head.group, head.name, copy.output, (), "", lambda _: None)
                 continue
-        why = f", because it has unpublished changes ({format_names(changes)})" if changes else ""
+        why = f", because it has unshared changes ({format_names(changes)})" if changes else ""
         update = command_line("get", share_label(head), output=copy.output, replace=True)
-        warnings.append(
-            f"{copy.path} was not updated{why}. It is not published again until you run: {update}"
-        )
+        warnings.append(f"{copy.path} was not updated{why}. It is not shared again until you run: {update}")
     return convert_struct(head, r.RestoredFile, warnings=warnings)
 
 

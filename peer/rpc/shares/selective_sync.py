@@ -92,5 +92,5 @@ async def _require_other_copy(host: Host, live: LiveCopy, outcome: str) -> None:
     raise ConflictError(
         f"No other device has all of {live.copy.name}, so the group could lose files. {outcome}",
         code="last-copy",
-        hint="Let another device or a replica download all of it first.",
+        hint="Let another device download all of it first.",
     )

@@ -482,7 +482,7 @@ class Folders:
             return
         if any(self._copies.at(parent.as_posix()) for path in (*links, target) for parent in path.parents):
             raise DeniedError(
-                f"{folder.link} leads into another share, which its editors can change. Nothing was published.",
+                f"{folder.link} leads into another shared folder, which its editors can change. Nothing was shared.",
                 code="unsafe-link",
                 hint="Check where it leads, and sync that path instead.",
             )
@@ -588,7 +588,7 @@ def _prepare_directory(folder: FolderConfig, copy_paths: Collection[str]) -> Non
         others = [entry for entry in entries if entry.as_posix() not in copy_paths]
         if foreign := sorted(ascii(entry.name)[1:-1] for entry in others if _may_hold_user_data(entry)):
             raise ConflictError(
-                f"{folder.path} contains files that are not a working copy of {folder.target} ({format_names(foreign)}). Nothing was changed.",
+                f"{folder.path} contains files that do not come from {folder.target} ({format_names(foreign)}). Nothing was changed.",
                 code="target-exists",
                 hint="A mirror needs its own folder. Choose a new or empty one. If you have moved the mirror here, use `sync move`.",
             )

@@ -27,7 +27,7 @@ from peer.sync.planning.situation import Presence, Review, Situation
 from state_machine.schema.names import is_key_user
 
 EARLIER_CHANGE: Final = PathIssue(
-    "earlier-changes", "it was changed while this folder could not publish, which waits for an answer"
+    "earlier-changes", "it was changed while this folder could not share changes, which waits for an answer"
 )
 
 

@@ -308,7 +308,7 @@ def _why_not_followed(situation: Situation, successor: t.FileView) -> Status | N
         if has_trusted_owner
         else f"of {format_user(successor.owner)}, not of {format_user(previous.owner)}"
     )
-    message = f"the name now belongs to a share {kind}; to accept it: {remedy}"
+    message = f"the name now belongs to a file or folder {kind}; to accept it: {remedy}"
     return Status(SyncState.BLOCKED, "owner-changed", message)
 
 
@@ -361,7 +361,9 @@ def _without_share(situation: Situation, folder: FolderConfig) -> Candidates:
     elif other is not None and not is_rollback(situation, other):
         yield SetAside(other.share_id)
     elif not copy.is_removed:
-        yield Status(SyncState.BLOCKED, "ahead", "the trackers have lost this share, which is kept here")
+        yield Status(
+            SyncState.BLOCKED, "ahead", "the trackers have lost this file or folder, which is kept here"
+        )
     else:
         yield REMOVED
 

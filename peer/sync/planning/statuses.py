@@ -32,7 +32,7 @@ FOLDER_PAUSED: Final = Status(SyncState.PAUSED, "folder-paused")
 SYNCED_ELSEWHERE: Final = Status(
     SyncState.SKIPPED, "synced-elsewhere", "this device has it in another folder"
 )
-REMOVED: Final = Status(SyncState.SKIPPED, "removed", "the share was deleted from the group")
+REMOVED: Final = Status(SyncState.SKIPPED, "removed", "it was deleted from the group")
 
 
 def idle_status(situation: Situation) -> Status:
@@ -54,13 +54,13 @@ def idle_status(situation: Situation) -> Status:
     # A change cannot be published while this device skips the group's entry at the same path.
     for path in sorted(disk.changes) if folder.publishes and copy.issues else ():
         if skipped := covering_path(path, copy.issues):
-            message = f"{path} is not published, because the group's {path_in_share(skipped)} is skipped here"
+            message = f"{path} is not shared, because the group's {path_in_share(skipped)} is skipped here"
             return Status(SyncState.BLOCKED, "local-changes", f"{message}: {copy.issues[skipped].message}")
     if folder.publishes and (disk.busy or disk.changes):
         return Status(
             SyncState.WAITING,
             "unpublished",
-            f"not published yet: {_format_paths([*disk.busy, *disk.changes])}",
+            f"not shared yet: {_format_paths([*disk.busy, *disk.changes])}",
         )
     if disk.changes:
         return Status(SyncState.BLOCKED, "local-changes", f"local changes: {_format_paths(disk.changes)}")
@@ -126,13 +126,13 @@ def ahead_status(situation: Situation, base: t.FileView) -> Status:
     if base.era == situation.view.era:
         message = f"version {base.version} is kept here until a two-way folder has merged it"
         return Status(SyncState.WAITING, "ahead", message)
-    message = f"the trackers have lost version {base.version}, which is kept here; publish it again"
+    message = f"the trackers have lost version {base.version}, which is kept here; share it again"
     return Status(SyncState.BLOCKED, "ahead", message)
 
 
 def busy_status(situation: Situation, folder: FolderConfig, head: t.FileView) -> Status:
     """Return the status for a head that was published while some of its files were still being written."""
-    message = f"version {head.version} was published while files were still being written"
+    message = f"version {head.version} was shared while files were still being written"
     # Its publisher replaces it within the timeout, unless it is offline. A half-written version is never
     # deployed.
     if situation.busy_seconds > 2 * folder.busy_timeout_seconds:

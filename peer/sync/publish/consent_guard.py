@@ -67,7 +67,7 @@ class ConsentGuard:
         held = {path: earlier_change(None) for path in missing - directories} if asks else {}
         restored = missing - held.keys()
         await self._finish(live, "", held, restored)
-        event = "downloading {} again, because they were deleted while the folder did not publish"
+        event = "downloading {} again, because they were deleted while the folder did not share changes"
         await asyncio.to_thread(log_paths, subject_of(live.copy), event, restored)
         return held.keys() if asks else [path for path in missing if not removed[path].is_folder]
 

@@ -119,7 +119,7 @@ class ReplaceGuard:
             raise ConflictError(
                 f"{copy.label} has files that this folder's patterns leave out ({named}). Nothing was shared.",
                 code="deletes-excluded",
-                hint="A two-way folder publishes your other changes without them. To delete those files for everyone, add --force.",
+                hint="A two-way folder shares your other changes without them. To delete those files for everyone, add --force.",
             )
 
     async def unseen_versions(self, copy: WorkingCopy, head: t.FileView) -> list[t.FileView]:
@@ -163,9 +163,9 @@ class ReplaceGuard:
             if await self.may_replace(head):
                 remedy = "publish yours as a new version with --replace"
             raise ConflictError(
-                f"{copy.label} has the same size as yours, but cannot be compared because no peer that has it is reachable. Nothing was shared.",
+                f"{copy.label} has the same size as yours, but cannot be compared because no device that has it is reachable. Nothing was shared.",
                 code="conflict",
-                hint=f"Try again when such a peer is online, or {remedy}.",
+                hint=f"Try again when such a device is online, or {remedy}.",
             ) from error
 
     def _is_build_job(self, copy: WorkingCopy, head: t.FileView, unseen: list[t.FileView]) -> bool:
@@ -223,7 +223,7 @@ def _reject_mass_deletion(copy: WorkingCopy, theirs: Manifest, manifest: Manifes
     # An empty directory is usually a failed build or an unmounted disk.
     if is_mass_deletion(before, after) or (before and not after):
         raise ConflictError(
-            f"{copy.label} was not published, because {after} of its {format_count(before, 'file')} would remain.",
+            f"{copy.label} was not shared, because {after} of its {format_count(before, 'file')} would remain.",
             code="mass-deletion",
             hint="If that is intended, add --allow-mass-deletion.",
         )

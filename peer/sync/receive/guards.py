@@ -59,7 +59,7 @@ _EXPOSING_LINK: Final = PathIssue(
 )
 _CAPTURING_LINK: Final = PathIssue(
     "unsafe-link",
-    "it is a link that could publish what you write to a secret, ignored or excluded path; "
+    "it is a link that could share what you write to a secret, ignored or excluded path; "
     "skip it with --exclude, or accept it with --allow-unsafe",
 )
 

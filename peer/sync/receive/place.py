@@ -98,7 +98,7 @@ class Placer:
         is needed, and `TrimaranError` or `OSError` if the update fails.
         """
         if work.checked_by is not None and not is_last:
-            raise stalled("missing-pieces", "no online peer has the rest of this version")
+            raise stalled("missing-pieces", "no online device has the rest of this version")
 
         def waits(step: PathStep) -> bool:
             if step.new is None or step.source:

@@ -138,7 +138,7 @@ class Receiver:
                 Path(copy.path).mkdir()
         metadata.prepare(job.live, folder)
         if not is_directory and job.copy.metadata_place == "inside":
-            message = f"the share is a single file, but {copy.path} is a directory; move it away"
+            message = f"the group has a single file, but {copy.path} is a directory; move it away"
             raise ConflictError(message, code="name-clash")
 
     def _recover_switch(self, live: LiveCopy) -> None:

@@ -42,7 +42,9 @@ from trimaran.tasks import TaskSet
 
 PATHS_MAX: Final = 100  # The maximum number of unpublished or missing paths in the report of a folder.
 NAME_TAKEN: Final = Status(SyncState.BLOCKED, "target-exists", "another file has this name")
-NOT_MIRRORED: Final = "local changes are kept, because this device shares it or it contains another share"
+NOT_MIRRORED: Final = (
+    "local changes are kept, because this device shares it or it contains another shared file or folder"
+)
 # Shares with these status codes are left out of `SyncFolder.skipped`. They count as up to date, or their
 # paths are listed as unpublished.
 _LISTED_ELSEWHERE: Final = ("", "synced-elsewhere", "unpublished", "local-changes", FOLDER_PAUSED.code)
@@ -383,9 +385,7 @@ def _unavailable_reason(folder: FolderConfig) -> str:
     """Return why a folder is not where it is expected, or "". Blocks."""
     if folder.link and (target := real_path(folder.link)) != folder.path:
         retry = command_line("sync add", folder.target)
-        return (
-            f"{folder.link} now leads to {target}, which is not published yet; if this lasts, run `{retry}`"
-        )
+        return f"{folder.link} now leads to {target}, which is not shared yet; if this lasts, run `{retry}`"
     try:
         if folder.is_group_folder:
             Path(folder.path, METADATA_FOLDER).stat()

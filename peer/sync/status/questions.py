@@ -34,15 +34,15 @@ QUESTIONS: Final[dict[str, tuple[str, dict[Answer, str]]]] = {
         {"revert": "Use the older files for everyone", "restore": "Bring back the newer files"},
     ),
     "earlier-changes": (
-        "You {} while this folder could not publish.",
+        "You {} while this folder could not share changes.",
         {
-            "share": "Publish these changes",
+            "share": "Share these changes",
             "ignore": "Keep them on this device, and stop syncing these paths",
             "restore": "Undo them, and move my files to the trash",
         },
     ),
     "secrets": (
-        "{} may be private, and will not be published unless you agree.",
+        "{} may be private, and will not be shared unless you agree.",
         {"ignore": "Ignore", "share": "Share anyway"},
     ),
 }

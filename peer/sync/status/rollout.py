@@ -142,7 +142,7 @@ class Rollout:
                     found[head.share_id] = min(known, summary, key=lambda pair: _PRECEDENCE.index(pair[0]))
         shares = {}
         for head in view.shares.values():
-            sync_status, reason = found.get(head.share_id, ("unwanted", "it syncs other shares"))
+            sync_status, reason = found.get(head.share_id, ("unwanted", "it syncs other folders"))
             if sync_status == "fetching":
                 reason = self._debounced_reason(group, head, reason, earlier_waits)
             shares[head.name] = ShareStatus.from_file(head, sync_status, reason)

@@ -91,7 +91,7 @@ class TransferReports:
                     share = command_line(
                         "share", copy.path, group=copy.group.name, name=head.name, replace=True, force=True
                     )
-                    reason = f"the trackers have lost this newer version. To publish it again: {share}"
+                    reason = f"the trackers have lost this newer version. To share it again: {share}"
                     row, is_behind = replace(row, reason_code="ahead", reason=reason), False
                 # If the user has shared the head from another folder, updating the old source would only
                 # overwrite it.
@@ -118,11 +118,11 @@ class TransferReports:
         if copy.is_removed:
             return None
         if view.is_loaded and copy.share_id not in view.shares:
-            return "ahead", "not seeding: the trackers have lost this share; share it again"
+            return "ahead", "not sent to others: the trackers have lost it; share it again"
         if rejection := self._offers.rejection_reason(ShareKey(copy.group.name, copy.name, row.manifest_id)):
-            return "", f"not seeding: {rejection}"
+            return "", f"not sent to others: {rejection}"
         if row.state is State.COMPLETE and self._agent.credentials.login_error is not None:
-            return "login-ended", "not seeding: the login has ended; log in again"
+            return "login-ended", "not sent to others: the login has ended; log in again"
         return None
 
 
@@ -188,7 +188,7 @@ def _resting_row(copy: WorkingCopy, modified: Mapping[str, index.Row], *, exists
     elif not copy.is_complete or (copy.selection.has_patterns and not copy.selection.has_name):
         reason = f"only some of its files are in {copy.path}"
     if copy.is_removed:
-        state, reason = State.WAITING, "not seeding: it was deleted from the group"
+        state, reason = State.WAITING, "not sent to others: it was deleted from the group"
     elif copy.issues:
         reason = format_names([f"{path}: {issue.message}" for path, issue in sorted(copy.issues.items())])
     return _row(copy, copy.base, state, done_bytes, reason)

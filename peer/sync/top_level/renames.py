@@ -1,4 +1,4 @@
-"""Renames a downloaded working copy after its share was renamed, or another share has taken its name."""
+"""Renames a downloaded working copy after its share was renamed, or another file or folder has taken its name."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ class Renames:
         elif copy.is_source or self._copies.others_within(live):
             await self._detach(live)
         elif folder.undoes_local_changes and situation.head is None:
-            await self.move_to_trash(copy, "another share has taken its name")
+            await self.move_to_trash(copy, "another file or folder has taken its name")
             await self._copies.forget(live)
         else:
             if situation.head is None:
@@ -79,7 +79,7 @@ class Renames:
                 live.apply(transitions.record_removal)
             for name in conflict_copy_paths(copy.top, conflict_label(copy.user, time.time())):
                 with suppress(FileExistsError):
-                    await self.rename_on_disk(live, name, "another share has taken its name")
+                    await self.rename_on_disk(live, name, "another file or folder has taken its name")
                     break
 
     async def follow_rename(self, live: LiveCopy, name: str) -> None:
@@ -115,7 +115,7 @@ class Renames:
             await copies.discard_download(live)
             await copies.forget(live)
         else:
-            await self.rename_on_disk(live, name, "the group has renamed the share")
+            await self.rename_on_disk(live, name, "the group has renamed it")
 
     async def rename_on_disk(self, live: LiveCopy, name: str, reason: str) -> None:
         """Rename a working copy within its folder, and log the `reason`.

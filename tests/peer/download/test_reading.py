@@ -342,7 +342,7 @@ async def test_a_corrupt_seeder_is_dropped_and_the_read_fails_with_the_reason(
     )  # She sends buffers that she has not filled.
     reading = asyncio.create_task(read(ben, await stat(ben)))
     await until(lambda: any(swarm.banned for swarm in ben.internals.engine.swarms))
-    with pytest.raises(UnfinishedError, match="corrupt pieces") as raised:
+    with pytest.raises(UnfinishedError, match="corrupt data") as raised:
         await reading
     assert raised.value.code == "no-peers"
 

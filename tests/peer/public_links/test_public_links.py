@@ -527,7 +527,7 @@ async def test_a_link_includes_the_latest_save_or_says_that_it_does_not(
     write(site, notes="new")
     assert not (await ana.links.create("boats/site/offer")).warnings
     (warning,) = (await ana.links.create("boats/site")).warnings
-    assert "not published yet" in warning
+    assert "not shared yet" in warning
 
 
 async def save_until_pruned(editor: Device, file: Path, version: int) -> None:

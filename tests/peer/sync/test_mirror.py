@@ -115,7 +115,7 @@ async def test_a_mirror_does_not_take_over_an_unrelated_working_copy(
 
     for device, path in ((ben, notes), (ben, notes.parent), (ana, tmp_path / "notes")):
         error = await fails("target-exists", device.sync.add("boats/model", path, mode="mirror"))
-        assert "not a working copy of boats/model" in error.message
+        assert "do not come from boats/model" in error.message
     await fails("target-exists", ben.sync.add("boats", notes, mode="mirror"))
     assert read(notes) == {"todo": "sail", "draft": "mine"}
 

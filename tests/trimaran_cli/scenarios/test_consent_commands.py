@@ -62,5 +62,7 @@ def test_join_says_that_a_folder_resumes(team: Team) -> None:
     write(bens, offer="private")
     joined = ben.run("join", ana.answer("invite", "create", "crew")["link"]).stdout
     assert "Syncing resumes in" in joined and "sync add" not in joined
-    wait_until(lambda: "could not publish" in ben.run("sync", "list").stdout, HANG_SECONDS, "the question")
+    wait_until(
+        lambda: "could not share changes" in ben.run("sync", "list").stdout, HANG_SECONDS, "the question"
+    )
     assert "access to group crew has returned" in log.read_text()
