@@ -49,7 +49,7 @@ def test_the_others_start_again_with_their_folders(tmp_path: Path) -> None:
         person.answer("sync", "add", "crew/campaign", str(folder_of(person)), "--yes")
     wait_until(lambda: contents(ben) == contents(cho) == {"brief", "plan"}, 120, "all have the folder")
     wait_until(
-        lambda: "the members and the history would be lost" in " ".join(ben.run("status").stdout.split()),
+        lambda: "members and versions are only on the device" in " ".join(ben.run("status").stdout.split()),
         120,
         "the status says what the only tracker takes with it",
     )

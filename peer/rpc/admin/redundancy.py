@@ -17,7 +17,7 @@ import msgspec
 from cluster.api import types as t
 from cluster.api.tracker_health import only_public_tracker
 from peer.home.home import load_cluster
-from peer.rpc.admin.replication import device_label
+from peer.rpc.admin.replication import device_label, device_name
 from peer.rpc.host import Host, handles
 from state_machine.schema.views import ShareAtRisk
 from trimaran import reports as r
@@ -150,7 +150,10 @@ def _redundancy(
     which = "one more" if of_trackers is not None and of_trackers.is_degraded else "a"
     durability = _durability(group, risk, folders)
     if missing_trackers == 2 and durability.answer == "yes":
-        reason = "the files are, but the members and the history would be lost with the device that has the only tracker"
+        reason = (
+            "they are on at least two devices, but the lists of members and versions "
+            "are only on the device that runs the tracker"
+        )
         durability = msgspec.structs.replace(durability, reason=reason)
     return r.RedundancyStatus(
         group=group,
@@ -184,7 +187,7 @@ def _durability(group: str, risk: t.RiskResponse, folders: list[r.SyncFolder]) -
             r.SyncState.WAITING,
         )
         if folder.group == group and folder.publishes and folder.unpublished and is_delayed:
-            reason = f"this device has changes to {folder.name} that are not published"
+            reason = f"this device has changes to {folder.name} that are not shared yet"
             return _answer(
                 question, _Fault(reason, f"Its synced folder says why: {command_line('sync list')}")
             )
@@ -196,11 +199,11 @@ def _durability(group: str, risk: t.RiskResponse, folders: list[r.SyncFolder]) -
         return r.SafetyAnswer(question=question, answer="soon", reason=reason)
     if share.copies.has_unverified_spare:
         others = format_count(share.copies.uncounted, "device")
-        reason = f"{share.name} is on {others} of readers or access keys, whose copies are not verified"
+        reason = f"{share.name} is on {others} of readers or servers, which Trimaran cannot verify"
         return r.SafetyAnswer(question=question, answer="probably", reason=reason)
     fault = _copy_problem(group, share)
     if risk.at_risk > 1:
-        fault = fault._replace(reason=f"{fault.reason} ({risk.at_risk} shares lack a second copy)")
+        fault = fault._replace(reason=f"{fault.reason} ({risk.at_risk} files and folders are at risk)")
     return _answer(question, fault)
 
 
@@ -210,19 +213,19 @@ def _copy_problem(group: str, share: ShareAtRisk) -> _Fault:
     sync_it = f"Sync it on another device: {command_line('sync add', f'{group}/{name}')}"
     if share.has_parts:
         sync_it = "Select all of its files on a device that leaves some out, or sync it on one more device."
-    if awaited := format_names([device_label(device) for device in share.awaited]):
+    if awaited := format_names([device_name(device) for device in share.awaited]):
         return _Fault(
             f"the latest changes to {name} wait for {awaited}",
             "They are copied when such a device is online again.",
         )
-    if absent := [device_label(holder) for holder in share.holders if not holder.counts]:
+    if absent := [device_name(holder) for holder in share.holders if not holder.counts]:
         devices = format_names(absent)
         return _Fault(f"{name} depends on {devices}, not seen for over a day", f"Start {devices}.")
     if len(share.holders) > 1:
-        return _Fault(f"all copies of {name} are on the same machine", sync_it)
+        return _Fault(f"the devices that have {name} are all on the same computer", sync_it)
     if share.holders:
         what = f"all of {name}" if share.has_parts else name
-        holder = device_label(share.holders[0])
+        holder = device_name(share.holders[0])
         if share.holders[0].offline_since:
             return _Fault(
                 f"only {holder} has {what}, and it is offline",
@@ -230,12 +233,12 @@ def _copy_problem(group: str, share: ShareAtRisk) -> _Fault:
             )
         return _Fault(f"only {holder} has {what}", sync_it)
     if share.copies.uncounted:
-        return _Fault(f"only one device of a reader or an access key has {name}", sync_it)
+        return _Fault(f"only one device has {name}, and it belongs to a reader or a server", sync_it)
     if share.has_parts:
         return _Fault(f"no single device has all of {name}", sync_it)
     return _Fault(
-        f"no device offers the latest version of {name}",
-        f"Share it again, or choose an earlier version to restore: {command_line('log', f'{group}/{name}')}",
+        f"no device has the latest version of {name}",
+        f"Add it again, or choose an earlier version to restore: {command_line('log', f'{group}/{name}')}",
     )
 
 
@@ -261,10 +264,10 @@ def _replica_problem(group: str, risk: t.RiskResponse) -> _Fault | None:
     """Return why a group lacks two online replicas on different devices, or None if it has them."""
     counting = [replica for replica in risk.replicas if replica.counts]
     if len({replica.machine for replica in counting}) < 2:
-        fault = f"1 of 2 replicas, on {device_label(counting[0])}" if counting else "0 of 2 replicas"
-        if pending := [device_label(replica) for replica in risk.replicas if not replica.accepted]:
+        fault = f"1 of 2 replicas, on {device_name(counting[0])}" if counting else "0 of 2 replicas"
+        if pending := [device_name(replica) for replica in risk.replicas if not replica.accepted]:
             fault += f"; awaiting approval: {format_names(pending)}"
-        if stopped := format_names([device_label(replica) for replica in risk.replicas if replica.stopped]):
+        if stopped := format_names([device_name(replica) for replica in risk.replicas if replica.stopped]):
             fix = f"To see why, run on {stopped}: {command_line('replica list')}"
             return _Fault(f"{fault}; stopped: {stopped}", fix)
         return _Fault(fault, _add_replica_hint(group, risk))
@@ -304,7 +307,7 @@ def _file_problem(group: str, risk: t.RiskResponse) -> _Fault | None:
         return _Fault(fault, _start_or_remove_hint(group, off))
     if holder.offline_since:
         lost = "If it is permanently lost" if len(weak.offline) < 2 else "If they are all permanently lost"
-        names = format_names(sorted(map(device_label, weak.offline or [holder])))
+        names = format_names(sorted(map(device_name, weak.offline or [holder])))
         return _Fault(fault, f"Start {names}. {lost}, an admin can {_give_up_hint(group, weak)}")
     if len({replica.machine for replica in counting if not replica.full and not replica.offline_since}) >= 2:
         return _Fault(
@@ -314,15 +317,16 @@ def _file_problem(group: str, risk: t.RiskResponse) -> _Fault | None:
     if full := next((replica for replica in counting if replica.full), None):
         raise_quota = command_line("replica add", group, quota="SIZE")
         return _Fault(
-            fault, f"{device_label(full)} is full. Free disk space there, or raise its quota: {raise_quota}"
+            fault, f"{device_name(full)} is full. Free disk space there, or raise its quota: {raise_quota}"
         )
     return _Fault(fault, _add_replica_hint(group, risk))
 
 
 def _start_or_remove_hint(group: str, off: list[t.ReplicaView]) -> str:
-    names = sorted(map(device_label, off))
+    off = sorted(off, key=device_name)
+    names = [device_name(replica) for replica in off]
     first = names[0] if len(names) > 1 else "it"
-    removal = command_line("replica remove", group, names[0])
+    removal = command_line("replica remove", group, device_label(off[0]))
     return f"Start {format_names(names)}. If {first} is permanently lost, an admin can remove it: {removal}"
 
 
@@ -343,7 +347,7 @@ def _add_replica_hint(group: str, risk: t.RiskResponse) -> str:
         if not replica.accepted and not replica.offline_since and replica.machine not in taken:
             return f"An admin can approve a pending one: {command_line('replica approve', group, device_label(replica))}"
     off = sorted(
-        device_label(replica) for replica in risk.replicas if replica.accepted and replica.offline_since
+        device_name(replica) for replica in risk.replicas if replica.accepted and replica.offline_since
     )
     adding = command_line("replica add", group)
     if off:
@@ -358,13 +362,13 @@ def _add_tracker_hint(group: str, risk: t.RiskResponse, missing_trackers: int) -
     for offer in risk.tracker_offers:
         if not offer.is_approved and not offer.offline_since:
             approval = command_line("cluster approve", group, device_label(offer))
-            return f"{device_label(offer)} offers to run one. To give it full control, run on a device with a tracker: {approval}"
-    if joining := [device_label(offer) for offer in risk.tracker_offers if offer.is_approved]:
+            return f"{device_name(offer)} offers to run one. To give it full control, run on a device with a tracker: {approval}"
+    if joining := [device_name(offer) for offer in risk.tracker_offers if offer.is_approved]:
         return f"Wait for {format_names(joining)} to join."
     offering = command_line("cluster offer", group)
     if missing_trackers == 2 and len(risk.tracker_candidates) == 1:
         return (
             "With two devices, a second tracker lets one of them travel, but sync then needs both to be on. "
-            f"To add it, run on {device_label(risk.tracker_candidates[0])}: {offering}"
+            f"To add it, run on {device_name(risk.tracker_candidates[0])}: {offering}"
         )
     return f"Run on another device: {offering}"

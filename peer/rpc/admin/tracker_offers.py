@@ -24,7 +24,7 @@ from peer.home.account import signed_in_user, tracker_client
 from peer.rpc.admin import config
 from peer.rpc.admin.groups import list_groups
 from peer.rpc.admin.redundancy import tracker_redundancy_problem
-from peer.rpc.admin.replication import device_label
+from peer.rpc.admin.replication import device_label, device_name
 from peer.rpc.host import Host, call_daemon, handles
 from state_machine import commands as c
 from state_machine.schema.names import is_peer_id
@@ -277,7 +277,7 @@ async def pending_approvals(host: Host, group: str, role: str | None) -> list[st
         return []
     listed = await host.read(t.ListReplicas(group))
     sentences = [
-        f"{device_label(replica)} offers to store a replica of {group}."
+        f"{device_name(replica)} offers to store all files and versions of {group}."
         for replica in listed.replicas
         if is_admin and not replica.accepted
     ]
@@ -287,5 +287,5 @@ async def pending_approvals(host: Host, group: str, role: str | None) -> list[st
         async with host.account() as account:
             problem = await tracker_redundancy_problem(host, (await account.trackers.status()).nodes)
         if problem is not None and problem.missing_trackers:
-            sentences += [f"{device_label(offer)} offers to keep {group} online." for offer in offers]
+            sentences += [f"{device_name(offer)} offers to keep {group} online." for offer in offers]
     return sentences

@@ -11,7 +11,7 @@ import {
   useAction,
   withoutCommands,
 } from "/components.js";
-import { formatSize, formatTime, pluralize } from "/format.js";
+import { formatDevice, formatSize, formatTime, pluralize } from "/format.js";
 import { formatUser } from "/roles.js";
 import { Preview } from "/preview.js";
 import { useQuery } from "/queries.js";
@@ -118,7 +118,7 @@ function Devices({ file, row }) {
   const others = Math.max(devices.size, syncing) - NAMES_MAX;
   const line = ({ peer_id, user, device, sync_status, note, reason }) => {
     return html`<li key=${peer_id} class=${sync_status === "failed" ? "state bad" : ""}>
-      <bdi>${device ? `${user}/${device}` : user}</bdi> ${note}${reason && html`: <bdi>${reason}</bdi>`}</li>`;
+      <bdi>${formatDevice({ user, device })}</bdi> ${note}${reason && html`: <bdi>${reason}</bdi>`}</li>`;
   };
   return html`<${Fact} label="Devices"><ul>${[...devices.values()].slice(0, NAMES_MAX).map(line)}
     ${others > 0 && html`<li class="quiet">and ${pluralize(others, "other")}</li>`}

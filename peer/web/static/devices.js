@@ -4,7 +4,7 @@
 import { html, useState } from "/preact.js";
 import { callAction } from "/api.js";
 import { CopyField, Dialog, ErrorNote, highlightCommands, showDialog, showPrompt } from "/components.js";
-import { formatTime } from "/format.js";
+import { formatDevice, formatTime } from "/format.js";
 import { SecretDialog } from "/links.js";
 import { List, confirmAction, describeUnconfirmedPeers, useActionWithOutcome } from "/lists.js";
 import { refreshQueries, useQuery } from "/queries.js";
@@ -69,7 +69,7 @@ async function declareLost(user, device) {
     result = await callAction("devices.lost", { device: `${user}/${device.peer_id}` });
   };
   await showPrompt({
-    title: `Is ${user}/${nameOf(device)} lost?`,
+    title: `Is ${formatDevice({ user, device: nameOf(device) })} lost?`,
     text,
     yes: "Lock it out",
     danger: true,
@@ -80,7 +80,9 @@ async function declareLost(user, device) {
     return;
   }
   await showDialog(
-    (close) => html`<${Dialog} title=${`${user}/${result.device} is locked out`} onClose=${close}>
+    (
+      close,
+    ) => html`<${Dialog} title=${`${formatDevice({ user, device: result.device })} is locked out`} onClose=${close}>
     ${result.is_ca_rotated && html`<p>Its tracker was removed, and the CA key was replaced.</p>`}
     ${
       result.link

@@ -1,4 +1,6 @@
-// Formatting of sizes, rates, times and lists. Sizes and times match the output of the command line.
+// Formatting of sizes, rates, times, devices and lists. Sizes and times match the output of the command line.
+
+import { formatUser } from "/roles.js";
 
 /** Format a byte count with binary units, such as "1.5 MiB". */
 export function formatSize(bytes) {
@@ -38,6 +40,16 @@ export function formatDate(when) {
 }
 
 export const formatTime = (when) => `${formatDate(when)}, ${new Date(when).toTimeString().slice(0, 5)}`;
+
+/** Name a person's device in a sentence, such as "ana's laptop". This must agree with `format_device` in the daemon. */
+export const formatDevice = ({ user, device }) =>
+  `${formatUser(user)}'s ${!device || device === user ? "device" : device}`;
+
+/** Like `formatDevice`, for a device that the daemon reports as USER/DEVICE. */
+export function formatDeviceLabel(label) {
+  const [, user, device] = label.match(/^([^/]*)\/?(.*)$/s);
+  return formatDevice({ user, device });
+}
 
 export const NAMES_SHOWN = 5;
 

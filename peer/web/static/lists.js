@@ -7,7 +7,7 @@
 
 import { html, useEffect, useRef, useState } from "/preact.js";
 import { ErrorNote, Menu, highlightCommands, showPrompt, useAction } from "/components.js";
-import { formatList, formatTime, pluralize } from "/format.js";
+import { formatDeviceLabel, formatList, formatTime, pluralize } from "/format.js";
 import { refreshQueries } from "/queries.js";
 
 const ROWS_SHOWN = 50;
@@ -70,7 +70,8 @@ export function describeImpact(prefix, { invites, keys, replicas }) {
   const all = [
     invites && pluralize(invites, "invite"),
     keys.length && formatList(keys.map(describeKey)),
-    replicas.length && `the replica${replicas.length > 1 ? "s" : ""} ${formatList(replicas)}`,
+    replicas.length &&
+      `the replica${replicas.length > 1 ? "s" : ""} on ${formatList(replicas.map(formatDeviceLabel))}`,
   ].filter(Boolean);
   return all.length > 0 && `${prefix} ${formatList(all)}.`;
 }

@@ -3,9 +3,10 @@
 
 import { html, useState } from "/preact.js";
 import { Dialog, ErrorNote, Icon, highlightCommands } from "/components.js";
+import { formatDevice } from "/format.js";
 import { useActionWithOutcome } from "/lists.js";
 import { useQuery } from "/queries.js";
-import { approveReplica, nameOf } from "/replicas.js";
+import { approveReplica } from "/replicas.js";
 import { canWrite, isAdmin } from "/roles.js";
 import {
   TrackerAdvice,
@@ -66,7 +67,7 @@ export function Safety({ group, files, hasUnshared }) {
   const offers = needsTracker ? report.tracker_offers : [];
   const ownOffer = offers.find((offer) => offer.peer_id === device.peer_id);
   const approveButton = (pending, approve) => html`<button class="small" key=${pending.peer_id}
-    onClick=${() => run(approve)}>Approve ${nameOf(pending)}</button>`;
+    onClick=${() => run(approve)}>Approve ${formatDevice(pending)}</button>`;
   const actionButton = (label, action) => {
     const onClick = () => {
       setOpen(false);

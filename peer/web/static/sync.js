@@ -13,7 +13,7 @@ import {
   useAction,
   withoutCommands,
 } from "/components.js";
-import { formatList, formatSize, formatTime, pluralize, shellQuote } from "/format.js";
+import { formatDeviceLabel, formatList, formatSize, formatTime, pluralize, shellQuote } from "/format.js";
 import { Preview } from "/preview.js";
 import { useQuery } from "/queries.js";
 import { folderRoute, routeTo, shareRef } from "/routes.js";
@@ -80,7 +80,8 @@ function shortPath(folder, absolutePath) {
 const PATHS_MAX = 100; // A report lists at most this many paths of each kind.
 
 /** Format the devices that a folder waits for, such as "Ana's laptop (offline)". */
-const awaitedDevices = (folder) => formatList(folder.waiting_for.map((device) => device.replace("/", "'s ")));
+const awaitedDevices = (folder) =>
+  formatList(folder.waiting_for.map((text) => text.replace(/^.+?(?=(?: \(offline\))?$)/, formatDeviceLabel)));
 
 function stateOf(folder) {
   const isIdle = ["up-to-date", "partial"].includes(folder.sync_state);

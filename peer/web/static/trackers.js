@@ -5,9 +5,8 @@ import { html, useState } from "/preact.js";
 import { callAction } from "/api.js";
 import { ErrorNote, showPrompt, useAction } from "/components.js";
 import { isTabRecent } from "/devices.js";
-import { formatList } from "/format.js";
+import { formatDevice, formatList } from "/format.js";
 import { NetworkSwitch } from "/network.js";
-import { nameOf } from "/replicas.js";
 import { isAdmin } from "/roles.js";
 
 const TWO_DEVICES =
@@ -22,13 +21,13 @@ const hasTwoDevices = (report) => hasOneTracker(report) && report.tracker_candid
 export function TrackerAdvice({ report }) {
   const steps = "open this group, choose “Safety”, and then “Use this device”";
   if (hasTwoDevices(report)) {
-    return html`<p>${TWO_DEVICES} To add it, on ${nameOf(report.tracker_candidates[0])}, ${steps}.</p>`;
+    return html`<p>${TWO_DEVICES} To add it, on ${formatDevice(report.tracker_candidates[0])}, ${steps}.</p>`;
   }
   const suggested = report.tracker_candidates.slice(0, report.missing_trackers);
   if (!suggested.length) {
     return html`<p>Invite more members, or add another device of yours. There, ${steps}.</p>`;
   }
-  return html`<p>On ${formatList(suggested.map(nameOf))}, ${steps}. No files are stored twice.</p>
+  return html`<p>On ${formatList(suggested.map(formatDevice))}, ${steps}. No files are stored twice.</p>
     <p>Whoever runs a tracker has full control of all accounts and groups, so choose the devices of admins.</p>
     <p>Two of the three must then be on. If you have a device that always stays on, moving the tracker there may be the
       ${" "}better choice: run <code>trimaran cluster take-over</code> on it.</p>`;
@@ -77,7 +76,7 @@ export async function answerOffer(group, offer) {
     return;
   }
   const answer = await showPrompt({
-    title: `Let ${nameOf(offer)} keep ${group.name} online?`,
+    title: `Let ${formatDevice(offer)} keep ${group.name} online?`,
     text: html`<strong>${offer.user} then has full control of all accounts and groups, as you do.</strong>
       ${" "}Ask ${offer.user} whether the offer is theirs. With only two such devices, sync needs both, so add the third soon.`,
     yes: "Approve and give full control",

@@ -146,7 +146,7 @@ async def test_three_homes_form_a_cluster_and_one_laptop_travels(internet: Inter
 
         await join_and_sync(pages[cho], "cho", await create_invite(anas))
         await click(proposal, "Show me how")
-        for words in ("On ben/ben and cho/cho", "full control", "Two of the three must then be on"):
+        for words in ("On ben's device and cho's device", "full control", "Two of the three must then be on"):
             await anas.get_by_role("dialog").get_by_text(words).wait_for()
         await assert_accessible(anas)
         await take_screenshot(anas, "add-trackers")
@@ -160,7 +160,7 @@ async def test_three_homes_form_a_cluster_and_one_laptop_travels(internet: Inter
             await allow_connections(pages[laptop])
             await assert_accessible(pages[laptop])
             await click(pages[laptop], "Offer this device")
-            await click(anas, f"Approve {laptop.name}/{laptop.name}", "Approve and give full control")
+            await click(anas, f"Approve {laptop.name}'s device", "Approve and give full control")
         for page in pages.values():
             await page.get_by_text("Sync continues if a device is off.").wait_for(timeout=WAIT_SECONDS * 1000)
 

@@ -50,7 +50,7 @@ async def test_status_asks_for_two_replicas_and_lists_the_pending_ones(crew: Cre
     assert (report.availability.answer, report.replication) == ("yes", None)
     await crew.add_replica("ben")
     await crew.until_replicated("model", 1)
-    await says(crew, "1 of 2 replicas, on ben/ben", "trimaran replica add boats")
+    await says(crew, "1 of 2 replicas, on ben's device", "trimaran replica add boats")
     for user, machine in (("dan", "ben"), ("cho", "cho")):  # Approving Dan's replica would not help.
         await crew.start(user, machine)
         await crew[user].replicas.add("boats", crew.replica(user))
@@ -93,14 +93,14 @@ async def test_status_looks_at_each_version_that_a_device_has(crew: Crew) -> Non
     await crew.add_replica("ben")
     await crew.add_replica("cho")
     await crew.until_replicated("model", 0, 0, 2)
-    await says(crew, "version 2 of model", "Start eve/eve", "trimaran rm boats/model@2")
+    await says(crew, "version 2 of model", "Start eve's device", "trimaran rm boats/model@2")
     await crew.start("eve")
     await says(crew, YES)
 
     for user in ("ben", "cho"):
         await crew[user].stop()
     await crew.share(write(model, weights=b"4444"), wait=False)
-    await says(crew, "Start ben/ben, cho/cho")
+    await says(crew, "Start ben's device, cho's device")
     await ana.unshare("boats/model", force=True)
     shutil.rmtree(model)
     for user in ("ben", "cho"):
@@ -112,7 +112,7 @@ async def test_status_looks_at_each_version_that_a_device_has(crew: Crew) -> Non
 
     await crew["ben"].stop()
     crew.backdate_shutdown("ben", 2 * DAY_MS)
-    await says(crew, "1 of 2 replicas, on cho/cho", "Start ben/ben", "trimaran replica add boats")
+    await says(crew, "1 of 2 replicas, on cho's device", "Start ben's device", "trimaran replica add boats")
 
 
 @pytest.mark.usefixtures("large_shares")
@@ -123,11 +123,11 @@ async def test_redundancy_needs_online_replicas_and_an_admin_can_fix_each_proble
     await crew.share(model)
     await says(crew, YES)
     await crew["ben"].stop()
-    await says(crew, "Start ben/ben", "trimaran replica remove boats ben/ben")
+    await says(crew, "Start ben's device", "trimaran replica remove boats ben/ben")
     await crew.add_replica("dan")
     # The spare replica gets this version, but not the first one.
     await crew.share(write(model, weights=b"22"))
-    await says(crew, "version 1 of model", "Start ben/ben", "trimaran replica remove boats ben/ben")
+    await says(crew, "version 1 of model", "Start ben's device", "trimaran replica remove boats ben/ben")
 
     await crew["cho"].stop()
     for user in ("ben", "cho"):
@@ -149,9 +149,9 @@ async def test_an_admin_can_give_up_what_only_a_lost_device_has(crew: Crew) -> N
     await crew["eve"].stop()
     for user in ("ben", "cho"):
         await crew.start(user)
-    await says(crew, "Start eve/eve", "trimaran restore boats/model@1")
+    await says(crew, "Start eve's device", "trimaran restore boats/model@1")
     await crew["ana"].restore("boats/model@1")
-    await says(crew, "Start eve/eve", "trimaran rm boats/model@2")
+    await says(crew, "Start eve's device", "trimaran rm boats/model@2")
     await crew["ana"].rm("boats/model@2")
     await says(crew, YES)
 
@@ -249,15 +249,15 @@ async def test_an_access_key_waits_although_its_own_copy_is_not_counted(
 
 async def test_the_answer_names_what_the_files_depend_on(crew: Crew) -> None:
     await crew.share(write(crew.directory / "model", weights=b"1"), wait=False)
-    await says(crew, "is lost? No: only ana/ana has model.", "trimaran sync add boats")
+    await says(crew, "is lost? No: only ana's device has model.", "trimaran sync add boats")
     await (await crew.start("ben", "ana")).get("boats/model", crew.directory / "bens")
-    await says(crew, "is lost? No: all copies of model are on the same machine.")
+    await says(crew, "is lost? No: the devices that have model are all on the same computer.")
     await (await crew.start("eve")).get("boats/model", crew.directory / "eves")
     await says(crew, "is lost? Yes.")
     await crew["eve"].stop()
     await says(crew, "is lost? Yes.")
     crew.backdate_shutdown("eve", 2 * DAY_MS)
-    await says(crew, "is lost? No: model depends on eve/eve", "Start eve/eve.")
+    await says(crew, "is lost? No: model depends on eve's device", "Start eve's device.")
     await crew["ana"].call(lambda client: client.members.role("boats", "eve", "reader"))
     await crew.start("eve")
     await says(crew, "is lost? Probably")
@@ -285,12 +285,12 @@ async def test_a_save_on_a_device_with_selective_sync_causes_no_alarm(crew: Crew
 
     await cho.stop()
     write(sites["ana"], notes="one, two and three")
-    await says(crew, "No: the latest changes to site wait for cho/cho.")
+    await says(crew, "No: the latest changes to site wait for cho's device.")
     await cho.start()
     await says(crew, "is lost? Yes.")
     await ana.sync.pause("boats/site")
     write(sites["ana"], draft="only here")
-    await says(crew, "No: this device has changes to site that are not published.")
+    await says(crew, "No: this device has changes to site that are not shared yet.")
 
 
 async def test_a_folder_that_no_device_has_in_full_is_not_shown_with_zero_copies(crew: Crew) -> None:
@@ -309,9 +309,9 @@ async def test_the_advice_names_the_only_complete_copy_while_it_is_offline(crew:
     ben = await crew.start("ben")
     await ben.share(write(crew.directory / "site", notes="one", raw="large"))
     await crew["ana"].sync.add("boats/site", crew.directory / "anas", exclude=["raw"])
-    await says(crew, "only ben/ben has all of site", "Select all of its files")
+    await says(crew, "only ben's device has all of site", "Select all of its files")
     await ben.stop()
-    await says(crew, "only ben/ben has all of site, and it is offline", "Start ben/ben")
+    await says(crew, "only ben's device has all of site, and it is offline", "Start ben's device")
 
 
 async def test_a_device_withdraws_its_tracker_offer_from_all_groups(crew: Crew) -> None:

@@ -160,7 +160,7 @@ async def test_requests_are_escaped_and_a_click_opens_their_page(
     await until(lambda: opened.exists() and opened.read_text().endswith("/group/boats/people\n"))
 
     await (await devices.add("cho")).replicas.add("boats", tmp_path / "replica")
-    await desktop.until_shown("cho/cho offers to store a replica of boats.")
+    await desktop.until_shown("cho's device offers to store all files and versions of boats.")
 
 
 async def test_a_request_that_is_accepted_while_the_device_is_off_is_reported(

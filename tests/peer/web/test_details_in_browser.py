@@ -146,7 +146,7 @@ async def test_previews_need_no_download_and_cannot_run_scripts(
     assert await shown.get_by_alt_text("Preview of harbour.png").evaluate(
         "(picture) => picture.decode().then(() => picture.naturalWidth)"
     )
-    await shown.get_by_text("ana/ana has it").wait_for()
+    await shown.get_by_text("ana's device has it").wait_for()
     shown = await open_details(page, "log.txt")
     await shown.get_by_text("Zeile 7: größer").wait_for()
     await shown.get_by_text("Showing the first 256.0 KiB").wait_for()
@@ -225,7 +225,7 @@ async def test_restore_versions_and_resolve_conflicts(
     await publish("notes.txt", {"notes.txt": "a bad text"}, "Shorter")
     await shown.get_by_text("a bad text").wait_for()
     await until(lambda: has("notes.txt", "a bad text"), 60)
-    await shown.get_by_text("ben/ben has it").wait_for()
+    await shown.get_by_text("ben's device has it").wait_for()
     await shown.get_by_role("button", name="Preview: version 1").click()
     await shown.get_by_text("the good text").wait_for()
     await shown.get_by_role("button", name="Restore: version 1").click()
@@ -239,7 +239,7 @@ async def test_restore_versions_and_resolve_conflicts(
             await publish("harbour at dawn.jpg", {}, message)
             await until((synced / "harbour at dawn.jpg").exists)
         shown = await open_details(page, "harbour at dawn.jpg")
-        for text in ("With the whole fleet", "ana/ana has it", "ben/ben has it", "On this device"):
+        for text in ("With the whole fleet", "ana's device has it", "ben's device has it", "On this device"):
             await shown.get_by_text(text).wait_for()
         await shown.get_by_role("img").wait_for()
         await shown.get_by_role("button", name="Restore: version 1").wait_for()

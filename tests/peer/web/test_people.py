@@ -165,7 +165,7 @@ async def test_controls_depend_on_the_role_and_redundancy_tracks_the_replicas(
     await button(anas, "disk").click()
     await button(anas, "Store in disk").click()
     await button(anas, "Add replica").click()
-    await expect_in_checklist("1 of 2 replicas, on ana/ana")
+    await expect_in_checklist("1 of 2 replicas, on ana's device")
     assert (home_folder / "disk" / "boats-replica").is_dir()
 
     bens = await people_of(browser, await ben.ui())
@@ -177,10 +177,10 @@ async def test_controls_depend_on_the_role_and_redundancy_tracks_the_replicas(
     await button(section(bens, "Devices"), "Add a replica here").click()
     await bens.get_by_label("A new or empty folder").fill(str(tmp_path / "kept"))
     await button(bens, "Add replica").click()
-    await button(redundancy, "Approve ben/ben").wait_for()
-    await expect_in_checklist("awaiting approval: ben/ben")
+    await button(redundancy, "Approve ben's device").wait_for()
+    await expect_in_checklist("awaiting approval: ben's device")
     await bens.get_by_text("an admin must approve it in this list").wait_for()
-    await button(redundancy, "Approve ben/ben").click()
+    await button(redundancy, "Approve ben's device").click()
     await confirm(anas, "Approve")
 
     async def is_replicated() -> bool:
@@ -223,8 +223,8 @@ async def test_controls_depend_on_the_role_and_redundancy_tracks_the_replicas(
     await anas.get_by_text("This device has no public links.").wait_for()
 
     await choose(anas, "ben", "Make reader")
-    await confirm(anas, "Change the role", "This revokes the replica ben/ben.")
-    await expect_in_checklist("1 of 2 replicas, on ana/ana")
+    await confirm(anas, "Change the role", "This revokes the replica on ben's device.")
+    await expect_in_checklist("1 of 2 replicas, on ana's device")
     await bens.get_by_role("group", name="Safety").wait_for(state="detached")
     assert await button(bens, "Invite").count() + await section(bens, "Public links").count() == 0
     await bens.close()
@@ -257,7 +257,7 @@ async def test_controls_depend_on_the_role_and_redundancy_tracks_the_replicas(
     await confirm(anas, "Change the role")
     await button(anas, "Remove this replica").click()
     await confirm(anas, "Remove replica")
-    await section(anas, "Devices").get_by_role("row", name="ana/ana").wait_for(state="detached")
+    await section(anas, "Devices").get_by_role("row", name="ana's device").wait_for(state="detached")
     await choose(anas, "ana", "Delete the group")
     await anas.get_by_label("Type boats to delete it").fill("boat")
     await confirm(anas, "Delete the group")

@@ -151,7 +151,7 @@ async def test_a_studio_needs_no_terminal(browser: Browser, desktops: list[Deskt
     await assert_accessible(ben.page)
     await take_screenshot(ben.page, "redundancy")
     await click(ben.page, "Close")
-    for desktop, device in ((ben, "Ben/bens"), (cho, "Cho/chos")):
+    for desktop, device in ((ben, "Ben's bens"), (cho, "Cho's chos")):
         await desktop.offer_itself()
         await desktop.page.get_by_text("offer awaits approval").wait_for()
         await eventually(ana.page.title, lambda title: title == "(1) Trimaran")
@@ -214,7 +214,7 @@ async def test_a_studio_needs_no_terminal(browser: Browser, desktops: list[Deskt
     await click(replacement.page, "Sync to this device")
     await until_content("cover", replacement.campaign / "photos/cover.txt")
     await replacement.offer_itself()
-    await click(ben.page, "Approve Ana/anas-new", "Approve and give full control")
+    await click(ben.page, "Approve Ana's anas-new", "Approve and give full control")
     await replacement.page.get_by_text(SAFE).wait_for()
     await assert_accessible(replacement.page)
 
