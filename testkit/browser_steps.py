@@ -40,15 +40,15 @@ async def start_team(page: Any, name: str, group: str) -> None:
     await submit_welcome_page(page, name)
     await page.get_by_label("Name of the new group").fill(group)
     await click(page, "Create")
-    await page.get_by_text("Nothing is shared here yet").wait_for()
+    await page.get_by_text("There are no files here yet").wait_for()
 
 
 async def share_folder(page: Any, folder: Path) -> None:
     """Share a folder that is directly in the user's home directory with the open group, in two-way sync."""
-    await click(page, "Share")
+    await click(page, "Add")
     await page.get_by_role("menuitem", name="A folder").click()
-    await click(page.get_by_role("dialog"), folder.name, f"Share {folder.name}")
-    await page.get_by_text(f"{folder.name} is shared.").wait_for()
+    await click(page.get_by_role("dialog"), folder.name, f"Add {folder.name}")
+    await page.get_by_text(f"{folder.name} was added to").wait_for()
 
 
 async def create_invite(page: Any) -> str:

@@ -115,11 +115,11 @@ export function Shares({ group, files, localOf, search, order, onOrder, onOpen, 
       ${
         !items.length &&
         !search &&
-        html`<${Empty} title="Nothing is shared here yet">
+        html`<${Empty} title="There are no files here yet">
         ${
           group.role !== "reader" &&
           html`
-          <p>Drop files here, or choose Share. Everyone in ${group.name} can then download them.</p>`
+          <p>Drop files here, or choose Add. Everyone in ${group.name} can then download them.</p>`
         }<//>`
       }<//>
     <${SelectionBar} selection=${{ ...selection, count: selected.length }} onGet=${downloadSelected} onRemove=${mayRemove && removeSelected}>

@@ -76,7 +76,7 @@ function DetailsBody({ group, file, entry, name, row, me, onClose }) {
       ${!isGone && path && shown.kind === "file" && html`<${Fact} label="Modified">${formatTime(shown.modified_at)}<//>`}
       ${
         change?.changed_by &&
-        html`<${Fact} label="Shared">${formatTime(change.shared_at)}, by <bdi>${displayName(change.changed_by, me)}</bdi><//>`
+        html`<${Fact} label="Changed">${formatTime(change.shared_at)}, by <bdi>${displayName(change.changed_by, me)}</bdi><//>`
       }
       ${!old && html`<${Devices} file=${file} row=${row}/>`}
     </dl>

@@ -132,12 +132,12 @@ export function Group({
       ${mayInvite && html`<button onClick=${() => setDialog("invite")}><${Icon} name="people"/>Invite</button>`}
       ${
         mayShare &&
-        html`<${Menu} main label="Share" items=${[
+        html`<${Menu} main label="Add" items=${[
           { text: "Files…", onClick: () => picker.current.click() },
           isInFolder
             ? { text: "A folder…", onClick: () => folderPicker.current.click() }
             : { text: "A folder, or a large file…", onClick: () => setDialog("share") },
-        ]}><${Icon} name="plus"/>Share<//>
+        ]}><${Icon} name="plus"/>Add<//>
         <input ref=${picker} type="file" multiple hidden onChange=${sharePicked}/>
         ${isInFolder && html`<input ref=${folderPicker} type="file" webkitdirectory hidden onChange=${sharePicked}/>`}`
       }</div>
@@ -173,11 +173,11 @@ export function Group({
     ${dialog === "invite" && html`<${InviteDialog} group=${group} me=${me} onClose=${close}/>`}
     ${
       (dialog === "share" || dialog === "dropped") &&
-      html`<${FilePicker} title=${`Share with ${group.name}`} confirmLabel="Share" isForSharing
+      html`<${FilePicker} title=${`Add to ${group.name}`} confirmLabel="Add" isForSharing
       text=${
         dialog === "dropped"
           ? "The browser does not reveal the path of a dropped folder. Select the folder here."
-          : "It is shared in place, without a copy."
+          : `It stays where it is, and everyone in ${group.name} can get it.`
       }
       onChosen=${(chosen) => sharePath({ group, files }, chosen)} onClose=${close}/>`
     }

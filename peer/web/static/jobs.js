@@ -19,7 +19,7 @@ function removeJob(job) {
 /**
  * Call `work(item, onProgress)` for each item in sequence, and return whether all of them succeeded.
  *
- * `label` describes the job, such as "Sharing". Each item needs a `name`, and `onProgress` takes a fraction
+ * `label` describes the job, such as "Adding". Each item needs a `name`, and `onProgress` takes a fraction
  * from 0 to 1. A failed item does not stop the job, unless the daemon is unreachable.
  */
 export async function runJob(label, items, work) {

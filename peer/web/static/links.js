@@ -80,7 +80,7 @@ export function InviteDialog({ group, onClose }) {
   };
   return html`<${SecretDialog} title=${title} noun="invite" yes="Create invite" create=${create} renderResult=${renderResult} onClose=${onClose}>
     <div class="fields">
-      <${Select} name="role" label="Role" options=${[["member", "Member: shares files"], ["reader", "Reader: only downloads"]]}/>
+      <${Select} name="role" label="Role" options=${[["member", "Member: edits files"], ["reader", "Reader: only downloads"]]}/>
       <${Select} name="seconds" label="Valid for" options=${LIFETIMES}/></div>
     <p class="quiet">Each invite admits one person. ${
       activeCount > 0 &&

@@ -77,14 +77,14 @@ function UnsharedItem({ group, files, item }) {
       return html`<span>You may only read ${group.name}.</span>`;
     }
     if (!file) {
-      return button("Share it", () => sharePath({ group, files }, { path, name, sync: kind === "folder" }));
+      return button("Add it", () => sharePath({ group, files }, { path, name, sync: kind === "folder" }));
     }
     if (file.is_two_way && canWrite(group)) {
       const sync = () => startSync(group, name, { path });
-      return button("Sync and share", () => runSingleJob("Starting to sync", item, sync));
+      return button("Sync my changes", () => runSingleJob("Starting to sync", item, sync));
     }
     if (file.may_replace) {
-      return button("Share a new version", () => sharePath({ group, files }, { path, name }));
+      return button("Share my changes", () => sharePath({ group, files }, { path, name }));
     }
     return html`<span>Ask ${file.owner || group.owner} to let all members edit it.</span>`;
   };

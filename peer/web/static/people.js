@@ -86,7 +86,7 @@ function memberActions({ name: group, members }) {
   return {
     promote: promoteTo("admin", "an admin"),
     allowWriting: promoteTo("member", "a member"),
-    demote: demoteTo("member", "a member", ["A member can share files, but cannot invite or accept people."]),
+    demote: demoteTo("member", "a member", ["A member can add files, but cannot invite or accept people."]),
     makeReader: demoteTo("reader", "a reader", [
       "A reader can only download. A reader's copies do not count toward redundancy.",
     ]),
@@ -215,7 +215,7 @@ function Members({ group, me }) {
 function Editors({ group: { name: group, role, editors }, run }) {
   const isOpen = editors === "all";
   const text =
-    "Every member can then share a new version of any file, and restore an old one. Earlier versions remain in the history.";
+    "Every member can then replace any file, and restore an earlier version. Earlier versions remain in the history.";
   const toggle = async () => {
     if (!isOpen && !(await showPrompt({ title: "Let all members replace files?", yes: "Allow", text }))) {
       return;
@@ -225,7 +225,7 @@ function Editors({ group: { name: group, role, editors }, run }) {
   return html`<div class="row"><p class="grow quiet">${
     isOpen
       ? "Every member may replace every file with a new version."
-      : "Only admins, and the member who shared a file first, may replace it, unless two-way sync created it."
+      : "Only admins, and the member who added a file, may replace it. By default, everyone may edit a synced folder."
   }</p>
     ${
       role === "owner" &&

@@ -222,13 +222,13 @@ const rename = (file) =>
 /** Stop seeding a share from this device. Ask for confirmation if this is the last copy. */
 async function unshare(row) {
   const send = (force) => callAction("client.unshare", { shared: shareRef(row), force });
-  await runSingleJob("Unsharing", row, () =>
+  await runSingleJob("Stopping", row, () =>
     send(false).catch(async (failure) => {
       if (failure.code !== "last-copy") {
         throw failure;
       }
       const text = `${failure.message} Nobody will be able to download it.`;
-      if (await showPrompt({ title: `Stop sharing ${row.name}?`, text, yes: "Stop sharing", danger: true })) {
+      if (await showPrompt({ title: `Stop sending ${row.name}?`, text, yes: "Stop sending", danger: true })) {
         await send(true);
       }
     }),
@@ -311,7 +311,7 @@ function menuOf({ item, local: { row }, status, group, onOpen, onGet, onSync }) 
     },
     isShare &&
       row &&
-      !status.isActive && { text: "Stop sharing from this device", onClick: () => unshare(row) },
+      !status.isActive && { text: "Stop sending from this device", onClick: () => unshare(row) },
     isManaged && { text: "Remove from the group", danger: true, onClick: confirmAndRemove },
   ];
 }
@@ -387,7 +387,7 @@ export function Cells({ item, local, group, onOpen, hasCopies = true }) {
         html`<span class=${`state ${status.tone ?? ""}`} title=${status.why || status.text}>
         ${status.text || uploading}</span>`
       }</div></td>
-    <td class="column-modified" title=${item.modified && !entry ? `Shared by ${formatUser(file.shared_by)}` : null}>
+    <td class="column-modified" title=${item.modified && !entry ? `Changed by ${formatUser(file.shared_by)}` : null}>
       ${item.modified && formatTime(item.modified)}</td>
     <td class="column-size">${item.kind !== "link" && formatSize(item.size)}</td>
     ${hasCopies && html`<td class="column-copies">${!entry && file?.copies && html`<${Copies} ...${file.copies}/>`}</td>`}

@@ -22,14 +22,11 @@ function uploadRank(name) {
 /** Ask whether to publish new versions of existing shares. `warning` is optional. */
 const askToReplace = (group, names, warning) =>
   showPrompt({
-    title:
-      names.length === 1
-        ? `Share a new version of ${names[0]}?`
-        : `Share new versions of ${names.length} files?`,
+    title: `Replace ${names.length === 1 ? names[0] : pluralize(names.length, "file")} for everyone?`,
     text: html`${group} already has ${names.length === 1 ? "this name" : formatList(names)}.
     ${" "}The earlier version remains in the history.
     ${warning && html` <strong>${warning}</strong>`}`,
-    yes: names.length === 1 ? "Share the new version" : "Share the new versions",
+    yes: "Replace",
     no: "Skip",
   });
 
@@ -48,13 +45,13 @@ function findNameClashes({ files }, names) {
 function cannotReplaceError({ group, files }, name) {
   const { owner } = files.find((file) => file.name === name.normalize());
   return new ApiError({
-    message: `${name} is in the group already, and only ${owner || "the member who shared it first"} or an admin may replace it.`,
-    hint: `Ask ${owner || group.owner} to let all members edit it. Or share yours under another name.`,
+    message: `${name} is in the group already, and only ${owner || "the member who added it first"} or an admin may replace it.`,
+    hint: `Ask ${owner || group.owner} to let all members edit it. Or add yours under another name.`,
   });
 }
 
 const addShareHints = withHints({
-  conflict: "Review the group's file with this name. To replace it, share yours again.",
+  conflict: "Review the group's file with this name. To replace it, add yours again.",
   "stale-copy":
     "Your copy is out of date. Set your edits aside, download the complete current version, and reapply them.",
 });
@@ -87,7 +84,7 @@ export async function uploadAndShare(target, picked) {
     replaceable.length && !(await askToReplace(group, replaceable, warning)) ? replaceable : [],
   );
   const wanted = picked.filter((file) => !skipped.has(file.name));
-  const isDone = await runJob("Sharing", wanted, async (file, onProgress) => {
+  const isDone = await runJob("Adding", wanted, async (file, onProgress) => {
     if (forbidden.has(file.name)) {
       throw cannotReplaceError(target, file.name);
     }
@@ -100,7 +97,7 @@ export async function uploadAndShare(target, picked) {
     }).catch(addShareHints);
   });
   if (isDone && wanted.length > 1) {
-    showToast(`${pluralize(wanted.length, "file")} shared.`);
+    showToast(`${pluralize(wanted.length, "file")} added.`);
   }
 }
 
@@ -173,7 +170,7 @@ async function createFolder(group, [name, ...inside], { mayExist = false } = {})
   }
   const path = await callAction("ui.create_folder", { group, name });
   await callAction("sync.add", { shared: `${group}/${name}`, path, mode: "two-way" });
-  showToast(`${name} is shared. Put your files into ${path}.`);
+  showToast(`${name} was added to ${group}. Put your files into ${path}.`);
 }
 
 /** Asks for the name of a new folder. `parent` is as in `uploadInto`, and is empty at the top of the group. */
@@ -218,9 +215,9 @@ export async function sharePath(target, { path, name, sync }) {
       }
       if (failure.code === "mass-deletion") {
         const prompt = {
-          title: `Share ${name} anyway?`,
+          title: `Replace ${name} anyway?`,
           text: failure.message,
-          yes: "Share",
+          yes: "Replace",
           danger: true,
         };
         return (await showPrompt(prompt)) && share({ ...options, allow_mass_deletion: true });
@@ -229,9 +226,9 @@ export async function sharePath(target, { path, name, sync }) {
         throw failure;
       }
       const answer = await showPrompt({
-        title: "Share files that look like secrets?",
+        title: "Add files that look like secrets?",
         text: `${failure.message} ${failure.details.join("; ")}.`,
-        yes: `Share it with all of ${group}`,
+        yes: `Let everyone in ${group} see them`,
         danger: true,
         other: "Exclude",
       });
@@ -254,7 +251,7 @@ export async function sharePath(target, { path, name, sync }) {
         await callAction("sync.editors", { shared, editors: "all" });
       }
     }
-    const status = report.is_waiting ? "will be shared when a tracker is reachable" : "is shared";
+    const status = report.is_waiting ? "will be added when a tracker is reachable" : `was added to ${group}`;
     showToast([`${name} ${status}.`, ...report.warnings].join(" "));
   });
 }
@@ -300,7 +297,7 @@ export function DropZone({ group, onFiles, onFolders, children }) {
   };
   return html`<section class=${`browser${isOver ? " over" : ""}`} aria-label="Files" onDragOver=${handleDragOver} onDrop=${handleDrop}
     onDragLeave=${(event) => event.currentTarget.contains(event.relatedTarget) || setOver(false)}>
-    ${children}${isOver && html`<p class="drop-hint">Drop to share with ${group}</p>`}</section>`;
+    ${children}${isOver && html`<p class="drop-hint">Drop to add to ${group}</p>`}</section>`;
 }
 
 /**

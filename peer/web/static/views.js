@@ -77,7 +77,7 @@ export function Transfers({ rows, groups, fileOf, localOf, me }) {
       ${
         !items.length &&
         html`<div class="empty"><h2>No transfers yet</h2>
-        <p>Open a group to download or share a file.</p></div>`
+        <p>Open a group to download or add a file.</p></div>`
       }<//></div>
     ${
       opened &&
@@ -153,7 +153,7 @@ function DesktopSettings() {
   const confirmAndQuit = () =>
     showPrompt({
       title: "Quit Trimaran?",
-      text: `This device stops syncing and sharing until you open Trimaran again${device.starts_at_login ? ", or next log in" : ""}.`,
+      text: `This device stops syncing until you open Trimaran again${device.starts_at_login ? ", or next log in" : ""}.`,
       note:
         device.is_operator &&
         html`<p class="note waiting">This device runs a tracker, so sync may pause for the other members too.</p>`,

@@ -69,11 +69,11 @@ async def test_edits_in_a_download_and_stray_files_are_named_and_shared(
     await click(page, "Close")
 
     # The folder came from the group, so no dialog asks whether to share it.
-    await click(unshared, "Sync and share")
+    await click(unshared, "Sync my changes")
     await arrives(anas / "Brief.md", "Ben's edit")
     await arrives(anas / "Logo/new.svg", "new")
     for name in ("Notes.txt", "Sketches"):
-        await click(unshared.get_by_role("listitem", name=name), "Share it")
+        await click(unshared.get_by_role("listitem", name=name), "Add it")
         await unshared.get_by_role("listitem", name=name).wait_for(state="detached")
     await unshared.wait_for(state="detached")
     for name in ("Campaign", "Sketches"):

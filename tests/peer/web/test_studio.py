@@ -134,7 +134,7 @@ async def test_a_studio_needs_no_terminal(browser: Browser, desktops: list[Deskt
     await ana.set_up(browser, "Ana")
     await ana.page.get_by_label("Name of the new group").fill("Studio")
     await click(ana.page, "Create")
-    await ana.page.get_by_text("Nothing is shared here yet").wait_for()
+    await ana.page.get_by_text("There are no files here yet").wait_for()
     assert await ana.page.get_by_role("group", name="Safety").count() == 0
     await share_folder(ana.page, ana.campaign)
     for desktop, name in ((ben, "Ben"), (cho, "Cho")):

@@ -228,7 +228,7 @@ async def test_uploads_are_shared_and_an_existing_name_gets_a_new_version(
 ) -> None:
     ana = await devices.add("ana")
     page = await browser.open(await ana.ui())
-    await page.get_by_text("Nothing is shared here yet").wait_for()
+    await page.get_by_text("There are no files here yet").wait_for()
     await assert_accessible(page)
     dropped = await page.evaluate_handle(
         """() => {
@@ -239,7 +239,7 @@ async def test_uploads_are_shared_and_an_existing_name_gets_a_new_version(
     )
     held = []
     await page.route("**/api/files/boats/a.txt", lambda route: held.append(route))
-    await page.get_by_text("Nothing is shared here yet").dispatch_event("drop", {"dataTransfer": dropped})
+    await page.get_by_text("There are no files here yet").dispatch_event("drop", {"dataTransfer": dropped})
     await page.get_by_text("2 of 3").wait_for()
     await until(lambda: held)
     await held[0].continue_()
@@ -252,25 +252,25 @@ async def test_uploads_are_shared_and_an_existing_name_gets_a_new_version(
         await fails("integrity", ana.verify(f"boats/{name}"))  # Do not wait for the periodic check.
         await page.get_by_role("row", name=name).get_by_text("Changes not shared", exact=True).wait_for()
     await choose(page, "b.txt", "Share my changes")
-    await button(page, "Share the new version").click()
+    await button(page, "Replace").click()
     await page.get_by_role("row", name="b.txt").get_by_text("7 B").wait_for()
     await button(page, "route.gpx").click()
     await page.get_by_role("dialog").get_by_text("route.gpx changed").wait_for()
-    await button(page, "Share my changes").wait_for()
+    await button(page.get_by_role("dialog"), "Share my changes").wait_for()
     await page.keyboard.press("Escape")
 
     await drop(page, make_file(tmp_path, "route.gpx", 5_000_000))
     await page.get_by_text("Your changes to route.gpx go to the trash").wait_for()
-    await button(page, "Share the new version").click()
+    await button(page, "Replace").click()
     await page.get_by_text("4.8 MiB").wait_for()
     # The trackers list the version just before the upload gets its final name.
     await until(lambda: [file.name for file in folder.glob("*.gpx")] == ["route.gpx"])
     assert [file.stat().st_size for file in folder.glob("*.gpx")] == [5_000_000], "one name, one content"
     assert [file.stat().st_size for file in (folder / TRASH).iterdir()] == [7]
 
-    await choose(page, "a.txt", "Stop sharing from this device")
+    await choose(page, "a.txt", "Stop sending from this device")
     await page.get_by_role("dialog").get_by_text("the last copy of a.txt").wait_for()
-    await button(page, "Stop sharing").click()
+    await button(page, "Stop sending").click()
     await button(page, "Download a.txt").click()
     await ana.until_transfers(lambda rows: any("share it again" in row.reason for row in rows))
     await page.get_by_text(re.compile("Waiting at 0 %.*cancel the download and share it again")).wait_for()
@@ -283,14 +283,14 @@ async def test_consent_covers_only_the_secrets_that_the_dialog_lists(
     ana, project = await devices.add("ana"), home_folder / "project"
     make_file(project, ".env", 10)
     page = await browser.open(await ana.ui())
-    await button(page, "Share").click()
+    await button(page, "Add").click()
     await page.get_by_role("menuitem", name="A folder").click()
     await button(page.get_by_role("dialog"), "project").click()
-    await button(page, "Share project").click()
+    await button(page, "Add project").click()
     await page.get_by_text("/.env: ").wait_for()
 
     make_file(project, ".netrc", 10)
-    await button(page, "Share it with all of boats").click()
+    await button(page, "Let everyone in boats see them").click()
     await page.get_by_text("/.netrc: ").wait_for()
     await button(page, "Exclude").click()
     await page.get_by_label("project is synced").wait_for()
@@ -317,7 +317,7 @@ async def test_share_a_folder_then_search_and_download_parts_of_it(
     anas = await browser.open(await ana.ui())
 
     async def open_in_file_picker() -> None:
-        await button(anas, "Share").click()
+        await button(anas, "Add").click()
         await anas.get_by_role("menuitem", name="A folder").click()
         for name in ("Pictures", "Shoot@1x"):
             await button(anas.get_by_role("dialog"), name).click()
@@ -326,7 +326,7 @@ async def test_share_a_folder_then_search_and_download_parts_of_it(
 
     await open_in_file_picker()
     await assert_accessible(anas)
-    await button(anas, "Share Shoot@1x").click()
+    await button(anas, "Add Shoot@1x").click()
     await button(anas, "Exclude").click()
     await anas.get_by_label("Shoot@1x is synced").wait_for()
 
@@ -362,8 +362,8 @@ async def test_share_a_folder_then_search_and_download_parts_of_it(
     make_file(shoot, "a.jpg", 30_000)
     make_file(shoot, "e.jpg", 100)
     await open_in_file_picker()
-    await button(anas, "Share Shoot@1x").click()
-    await button(anas, "Share the new version").click()
+    await button(anas, "Add Shoot@1x").click()
+    await button(anas, "Replace").click()
     await button(page, "Download e.jpg").wait_for()
     await page.get_by_label("Select all").click()
     await button(page, "Download").click()
@@ -466,13 +466,13 @@ async def test_rows_show_working_copies_and_ignore_the_local_replica(
     page = await browser.open(await ben.ui())
     await wait_until_local(page, "N2")
     make_file(work, "f", 2)
-    await button(page, "Share").click()
+    await button(page, "Add").click()
     await page.get_by_role("menuitem", name="A folder").click()
     await page.locator(".chooser li").first.wait_for()  # The listing moves the check box when it arrives.
     await page.get_by_label("Keep the folder in sync").uncheck()
-    for name in ("N", "Share N", "Share the new version"):
+    for name in ("N", "Add N", "Replace"):
         await button(page.get_by_role("dialog"), name).click()
-    await page.get_by_text("N2 is shared.").wait_for()
+    await page.get_by_text("N2 was added to boats.").wait_for()
 
     await ben.sync.add("boats/N2", work, mode="send-only")
     await ana.share(make_file(tmp_path, "N2/f", 3).parent, "boats", force=True)
@@ -505,7 +505,7 @@ async def test_create_join_and_leave_groups(devices: Devices, browser: Browser) 
     await page.get_by_label("Name of the new group").fill("family")
     await page.get_by_role("button", name="Create").click()
     await page.get_by_role("heading", name="family", exact=True).wait_for()
-    await page.get_by_text("Nothing is shared here yet").wait_for()
+    await page.get_by_text("There are no files here yet").wait_for()
 
     await page.get_by_role("link", name="New group").click()
     await page.get_by_label("Name of the new group").fill("boats")
@@ -626,12 +626,12 @@ async def test_working_together_and_downloading_everything_at_the_default_paths(
     await button(dialog, "plans").click()
     await button(dialog, "Start syncing").click()
     await start("Download everything…", "Start syncing")
-    await start("A folder on this device…", "site", "Share site")
-    await page.get_by_text("site is shared.").wait_for()
+    await start("A folder on this device…", "site", "Add site")
+    await page.get_by_text("site was added to boats.").wait_for()
     await start("New folder…")
     await page.get_by_label("Name of the new folder").fill("work")
     await button(dialog, "Create").click()
-    await page.get_by_text("work is shared.").wait_for()
+    await page.get_by_text("work was added to boats.").wait_for()
     await choose(page, "site", "Stop letting all members edit")
 
     await arrives(crew / "plans/plan", "first")
