@@ -18,6 +18,11 @@ async def click(within: Any, *labels: str) -> None:
         await within.get_by_role("button", name=label, exact=True).click()
 
 
+async def open_advanced(within: Any) -> None:
+    """Open the closed section for those who run things."""
+    await within.locator("details.advanced:not([open]) > summary").click()
+
+
 async def record_clicks(page: Any) -> list[None]:
     """Return a list that gains an item for each later click in a tab, including those on the pages that it opens next."""
     clicks: list[None] = []

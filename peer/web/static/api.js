@@ -37,7 +37,7 @@ export const withHints = (hints) => (error) => {
 
 const unreachableError = () =>
   new ApiError({
-    message: "The daemon is not responding.",
+    message: "Trimaran is not responding.",
     hint: "Open Trimaran from your applications menu, or run: trimaran ui",
     code: "peer-silent",
     outcome: "indefinite",

@@ -188,6 +188,16 @@ function MenuItems({ label, items, button, onClose }) {
   )}</div>`;
 }
 
+/**
+ * A section for those who run things, which may use the standard terms, such as replica and peer. It is closed at
+ * first, and its children are rendered only while it is open.
+ */
+export function Advanced({ topic, children }) {
+  const [isOpen, setOpen] = useState(false);
+  return html`<details class="advanced" onToggle=${(event) => setOpen(event.target.open)}>
+    <summary>Advanced: ${topic}</summary>${isOpen && html`<div>${children}</div>`}</details>`;
+}
+
 /** A modal dialog that is open while it is rendered. Put its buttons last, in `<div class="buttons">`. `tools` go in the title bar. */
 export function Dialog({ title, onClose, wide, tools, children }) {
   const dialog = useRef();

@@ -15,8 +15,8 @@ export async function offerToEndControl({ group, user, description }) {
   let result;
   await showPrompt({
     title: `End ${user}'s control?`,
-    text: html`${description} Their trackers and operator rights are removed, and the cluster's CA key is replaced.
-      ${" "}<strong>This revokes all unused invites and all access keys of every group.</strong>
+    text: html`${description} Their trackers and rights are removed, and your team's master key is replaced.
+      ${" "}<strong>This revokes all unused invites and all keys for servers, in every group.</strong>
       ${" "}All other devices with a tracker must be online.`,
     yes: "Remove their trackers",
     no: "Not now",
@@ -25,7 +25,9 @@ export async function offerToEndControl({ group, user, description }) {
       result = await callAction("members.remove_trackers", { group, user });
     },
   });
-  return result && [`${user} no longer controls the cluster. The CA key was replaced.`, ...result.warnings];
+  return (
+    result && [`${user} no longer has control. Your team's master key was replaced.`, ...result.warnings]
+  );
 }
 
 export function FormerControllers({ group }) {

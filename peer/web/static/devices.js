@@ -17,12 +17,12 @@ import { isAccessKey } from "/roles.js";
 async function removeDevice({ peer_id, node_ids }, name, showOutcome) {
   const trackerWarning =
     node_ids.length > 0 &&
-    "Its tracker keeps control of the cluster until someone declares it lost, under People on a device with a tracker.";
+    "Its tracker keeps control of all accounts and groups until someone declares it lost, under People on a device with a tracker.";
   const impact = await callAction("devices.impact", { peer_id });
   const text = [
-    "It is locked out immediately, along with any copy of its home folder. Your unused device invites are revoked.",
+    "It is locked out immediately, along with any copy of its Trimaran data. Your unused device invites are revoked.",
     "Files that it has downloaded remain on its disk.",
-    "Your access keys and group invites stay valid. If it may be stolen, choose “This device is lost” instead.",
+    "The group invites and keys that you created stay valid. If it may be stolen, choose “This device is lost” instead.",
     trackerWarning,
   ];
   if (!(await confirmAction({ title: `Remove the device ${name}?`, yes: "Remove", text, impact }))) {
@@ -56,12 +56,12 @@ async function declareLost(user, device) {
   if (!(await isTabRecent())) {
     return;
   }
-  const text = html`It is locked out permanently, and its replicas no longer count. The files on its disk stay readable.
-    ${" "}The access keys and unused invites of ${user} are revoked.
+  const text = html`It is locked out permanently, but the files on its disk stay readable.
+    ${" "}The unused invites and the keys that ${user} created are revoked.
     ${
       device.node_ids.length > 0 &&
-      html` <strong>It ran a tracker, so it has the cluster's CA key. The tracker is removed and the key is replaced,
-      ${" "}which revokes all unused invites and all access keys of every group.</strong>`
+      html` <strong>It ran a tracker, so it has your team's master key. The tracker is removed and that key is replaced,
+      ${" "}which revokes all unused invites and all keys for servers, in every group.</strong>`
     }
     ${device.running && html` <strong>This device was online a moment ago.</strong>`}`;
   let result;
@@ -83,7 +83,7 @@ async function declareLost(user, device) {
     (
       close,
     ) => html`<${Dialog} title=${`${formatDevice({ user, device: result.device })} is locked out`} onClose=${close}>
-    ${result.is_ca_rotated && html`<p>Its tracker was removed, and the CA key was replaced.</p>`}
+    ${result.is_ca_rotated && html`<p>Its tracker was removed, and your team's master key was replaced.</p>`}
     ${
       result.link
         ? html`<p>Open Trimaran on the replacement, and paste this invite. It logs one device in as <strong>${user}</strong>,
@@ -115,7 +115,7 @@ export function LostDeviceDialog({ user, onClose }) {
       (
         device,
       ) => html`<div class="row" key=${device.peer_id}><span class="grow"><strong><bdi>${nameOf(device)}</bdi></strong><br/>
-      <span class="quiet">${deviceStatus(device)}, added ${formatTime(device.since)}${device.node_ids.length > 0 && ", has the CA key"}</span></span>
+      <span class="quiet">${deviceStatus(device)}, added ${formatTime(device.since)}${device.node_ids.length > 0 && ", runs a tracker"}</span></span>
       <button class="danger" aria-label=${`This device is lost: ${nameOf(device)}`}
         onClick=${() => choose(device)}>This device is lost</button></div>`,
     )}<//>`;

@@ -145,7 +145,7 @@ export function Group({
     <div class="tab-line"><${Tabs} group=${group} tab=${tab}/>
       ${folder && html`<button class="plain" onClick=${() => setOpened(itemOfShare(folder))}><${Icon} name="clock"/>Versions</button>`}
       ${tab === "files" && mayShare && html`<button class="plain" onClick=${() => setDialog("new-folder")}><${Icon} name="folder"/>New folder</button>`}
-      ${offersSync && html`<button class=${isSyncMain ? "main small" : "plain"} onClick=${() => setDialog("sync")}><${Icon} name="sync"/>Sync</button>`}
+      ${offersSync && html`<button class=${isSyncMain ? "main small" : "plain"} onClick=${() => setDialog("sync")}><${Icon} name="sync"/>${shareName ? "Sync this folder" : "Choose what to sync"}</button>`}
       ${isDownload && html`<span class="sync-state state"><${Icon} name="device"/>Not synced</span>`}
       ${
         !isDownload &&

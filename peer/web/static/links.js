@@ -74,8 +74,8 @@ export function InviteDialog({ group, onClose }) {
     return html`<p>Send this link to one person. It is shown only once.</p><${CopyField} text=${created.link} label="Link"/>
     <p class="quiet">It adds one ${created.read_only ? "reader" : "member"} and expires on ${formatTime(created.expires_at)}. ${
       created.makes_accounts
-        ? html`They install Trimaran, run <code>trimaran ui</code>, and paste it there. Tell them where you got Trimaran: the name on PyPI is not ours.`
-        : "It works only for people who have an account on this cluster. New users first need an invite from the cluster's owner."
+        ? html`They install Trimaran, run <code>trimaran ui</code>, and paste it there. Tell them where you got Trimaran, because a download with the same name may be someone else's.`
+        : "It works only for people who already have an account in your team. Others first need an invite from whoever runs the tracker."
     }</p>`;
   };
   return html`<${SecretDialog} title=${title} noun="invite" yes="Create invite" create=${create} renderResult=${renderResult} onClose=${onClose}>

@@ -13,8 +13,8 @@ const REMEDIES = {
     "It is behind another router, perhaps your provider's. Use a device in another network for this, such as a teammate's or a server.",
 };
 
-const DHT_NOTE = `So that members find it after its address has changed, the tracker then publishes that address in the
-  BitTorrent network (DHT), under names that only your team can recognize.`;
+const DHT_NOTE = `So that members find it after its address has changed, the tracker then lists that address in the
+  public BitTorrent network, under names that only your team can recognize.`;
 
 function RouterStatus({ device: { maps_ports, router, is_operator } }) {
   if (router === "not-needed") {

@@ -3,7 +3,7 @@
 
 import { html, useState } from "/preact.js";
 import { callAction } from "/api.js";
-import { showPrompt, showToast } from "/components.js";
+import { Advanced, showPrompt, showToast } from "/components.js";
 import { offerToEndControl } from "/control.js";
 import { LostDeviceDialog } from "/devices.js";
 import { NAMES_SHOWN, formatDate, pluralize } from "/format.js";
@@ -24,9 +24,11 @@ const ROLES = { reader: "Reader", member: "Member", admin: "Admin", owner: "Owne
 
 export function People({ group, me }) {
   return html`<div class="people" role="region" aria-label="People">
-    <${Requests} group=${group}/><${Members} group=${group} me=${me}/><${GroupDevices} group=${group} me=${me}/>
-    ${isAdmin(group) && html`<${Invites} group=${group}/><${AccessKeys} group=${group}/>`}
-    ${canWrite(group) && html`<${PublicLinks} group=${group}/>`}</div>`;
+    <${Requests} group=${group}/><${Members} group=${group} me=${me}/>
+    ${isAdmin(group) && html`<${Invites} group=${group}/>`}
+    ${canWrite(group) && html`<${PublicLinks} group=${group}/>`}
+    <${Advanced} topic="devices, servers and automation"><${GroupDevices} group=${group} me=${me}/>
+      ${isAdmin(group) && html`<${AccessKeys} group=${group}/>`}<//></div>`;
 }
 
 function Requests({ group }) {
@@ -88,7 +90,7 @@ function memberActions({ name: group, members }) {
     allowWriting: promoteTo("member", "a member"),
     demote: demoteTo("member", "a member", ["A member can add files, but cannot invite or accept people."]),
     makeReader: demoteTo("reader", "a reader", [
-      "A reader can only download. A reader's copies do not count toward redundancy.",
+      "A reader can only download. Files on a reader's devices no longer count as a backup.",
     ]),
     async transfer(user) {
       const text = [`You become an admin. Only ${user} can transfer ownership back.`];
@@ -108,7 +110,7 @@ function memberActions({ name: group, members }) {
           ? html`<strong>The removal alone does not end ${user}'s access. ${controller.description}</strong>`
           : `${user} loses access.`,
         remedy,
-        `${user} keeps any downloaded files. The group loses the copies on ${user}'s devices.`,
+        `${user} keeps any downloaded files. The group can no longer get files from ${user}'s devices.`,
       ];
       if (!(await confirmAction({ title: `Remove ${user} from ${group}?`, yes: "Remove", text, impact }))) {
         return null;
@@ -143,7 +145,7 @@ function memberActions({ name: group, members }) {
     },
     async deleteGroup() {
       const text = [
-        "The group, its file list and its history are deleted for all members. Downloaded copies remain. This cannot be undone.",
+        "The group, its file list and its history are deleted for all members. Downloaded files remain. This cannot be undone.",
       ];
       const field = { label: `Type ${group} to delete it` };
       const typed = await confirmAction({

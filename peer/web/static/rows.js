@@ -60,7 +60,7 @@ export function shareStatus(file, { row, copy, start, problem, failure, missing 
       return { tone: "bad", text: "Failed", get: "Download" };
     }
     if (row?.reason_code === "stale-copy") {
-      return attention("Publishing paused: update to resume", {
+      return attention("Your changes are not shared until you update", {
         why: "The group has another version.",
         get: "Update",
       });
@@ -78,7 +78,7 @@ export function shareStatus(file, { row, copy, start, problem, failure, missing 
     }
   }
   if (!row) {
-    return file.seeders ? { get: "Download" } : attention("No seeders online", { get: "Download" });
+    return file.seeders ? { get: "Download" } : attention("No online device has it", { get: "Download" });
   }
   const part = row.size_bytes ? row.done_bytes / row.size_bytes : 1;
   const percent = `${Math.floor(part * 100)} %`;
@@ -167,7 +167,7 @@ export function itemStatus(item, local) {
   const edits = local.edits.filter((path) => isAtOrBelow(path, item));
   if (edits.length) {
     const names = item.kind === "folder" ? `: ${formatList(edits.map(baseName))}` : "";
-    return attention(`Not published${names}`, { ...HERE, why: status.why || status.text });
+    return attention(`Not shared yet${names}`, { ...HERE, why: status.why || status.text });
   }
   if (!item.entry && !status.text && item.file?.is_two_way && !local.row.sync_state) {
     return { ...status, text: "Downloaded, not synced" };
@@ -197,14 +197,14 @@ export function confirmRemoval(group, files) {
   const isOne = files.length === 1;
   const unreplicated = files.filter((file) => !file.copies?.replicas).map((file) => file.name);
   const undo = unreplicated.length
-    ? html`<strong>No replica has ${isOne ? "it" : formatList(unreplicated)}, so there may be no undo.</strong>
+    ? html`<strong>You may not be able to get ${isOne ? "it" : formatList(unreplicated)} back.</strong>
       ${" "}An admin can restore it for 30 days, but only while a member's device has it.`
-    : "A replica retains it for 30 days, during which an admin can restore it.";
+    : "An admin can restore it for 30 days.";
   return showPrompt({
     title: `Remove ${isOne ? files[0].name : pluralize(files.length, "item")} from ${group.name}?`,
     yes: "Remove",
     danger: true,
-    text: html`It is removed for everyone. Downloaded copies remain on members' devices. ${undo}`,
+    text: html`It is removed for everyone. Downloaded files remain on members' devices. ${undo}`,
   });
 }
 
@@ -294,7 +294,7 @@ function menuOf({ item, local: { row }, status, group, onOpen, onGet, onSync }) 
       onClick: () =>
         runSingleJob("Showing", item, () => showInFolder(share.group, share.name, entry?.path ?? "")),
     },
-    onOpen && isShare && { text: "Versions and copies", onClick: () => onOpen(item) },
+    onOpen && isShare && { text: "Details and versions", onClick: () => onOpen(item) },
     mayLink &&
       status.isHere &&
       (isShare ? row?.state : item.mark) !== "changed" && {
@@ -320,7 +320,7 @@ export const COLUMNS = [
   { name: "name", text: "Name", sorts: true },
   { name: "modified", text: "Modified", sorts: true },
   { name: "size", text: "Size", sorts: true },
-  { name: "copies", text: "Copies", sorts: true },
+  { name: "copies", text: "Devices", sorts: true },
   { name: "here", text: "Local" },
   { name: "menu", text: "Actions", isUnseen: true },
 ];

@@ -2,7 +2,7 @@
 // continues while one is off. A quiet line has the answers, and a dialog has the reasons and the next steps.
 
 import { html, useState } from "/preact.js";
-import { Dialog, ErrorNote, Icon, highlightCommands } from "/components.js";
+import { Advanced, Dialog, ErrorNote, Icon, highlightCommands } from "/components.js";
 import { formatDevice } from "/format.js";
 import { useActionWithOutcome } from "/lists.js";
 import { useQuery } from "/queries.js";
@@ -115,8 +115,12 @@ function Answers({ report, button }) {
     <${Answer} ...${durability}>${durability.next_step.replace(/: trimaran .*/s, ".")}<//>
     <${Answer} ...${availability}>${
       needs_tracker ? html`<${TrackerAdvice} report=${report}/>` : highlightCommands(availability.next_step)
-    }${button}<//>
-    ${replication && html`<${Answer} ...${replication}>${highlightCommands(replication.next_step)}<//>`}</ul>`;
+    }${button}<//></ul>
+    ${
+      replication &&
+      html`<${Advanced} topic="devices that store the history"><ul class="checklist">
+      <${Answer} ...${replication}>${highlightCommands(replication.next_step)}<//></ul><//>`
+    }`;
 }
 
 function Answer({ question, answer, reason, children }) {

@@ -29,7 +29,7 @@ export const SYNC_EFFECTS = {
   "two-way": "Changes sync both ways.",
   "receive-only": "Your changes stay on this device.",
   mirror: "Your changes are moved to the trash.",
-  "send-only": "Your changes are published, and nothing is downloaded.",
+  "send-only": "Your changes are shared, and nothing is downloaded.",
 };
 
 /** Return GROUP or GROUP/NAME, as the daemon's actions name a synced folder. */
@@ -118,13 +118,13 @@ export function SelectionDialog({ folder, files, onClose }) {
     });
     showToast(
       unpublished.length
-        ? `Unpublished files stay in ${formatList(unpublished)}.`
+        ? `Files that are not shared yet stay in ${formatList(unpublished)}.`
         : "The selection is saved.",
     );
     onClose();
   };
   return html`<${Dialog} title="Choose the files on this device" onClose=${onClose}>
-    <p>What you deselect is removed from this device only. Unpublished edits stay.</p>
+    <p>What you deselect is removed from this device only. Changes that are not shared yet stay.</p>
     <${Tree} group=${folder.group} name=${folder.name} files=${files} deselected=${deselected} onChange=${setDeselected}/>
     ${patterns.length > 0 && html`<p class="quiet">These patterns also apply: ${formatList(patterns)}</p>`}
     ${error && html`<${ErrorNote} error=${error}/>`}
@@ -149,7 +149,7 @@ export function SyncDialog({ group, name, files, synced, onDialog, onClose }) {
     file,
   ) => html`<li key=${file.name}><button class="name" onClick=${() => setChosen(file.name)}>
     <${Icon} name=${iconOf(file)}/><${SafeName}>${file.name}<//></button></li>`;
-  return html`<${Dialog} title=${`Sync with ${group.name}`} onClose=${onClose}>
+  return html`<${Dialog} title="Choose what to sync" onClose=${onClose}>
     <h3>${canWrite(group) ? "Work together in a folder" : "Keep one folder up to date"}</h3>
     ${folders.length > 0 && html`<ul class="chooser" aria-label="Shared folders">${folders.map(folderButton)}</ul>`}
     ${
@@ -173,8 +173,8 @@ export async function startSync(
 ) {
   const target = await callAction("ui.sync_target", { group: group.name, name, path });
   const prompt = {
-    title: `Share everything in this folder with ${group.name}?`,
-    text: `The files that are already in ${target.path} are published, and every member who may write can edit them.`,
+    title: `Add everything in this folder to ${group.name}?`,
+    text: `The files that are already in ${target.path} are added to the group, and every member who may write can edit them.`,
     yes: "Sync both ways",
   };
   if (publishes && target.has_other_files && !(await showPrompt(prompt))) {
@@ -219,7 +219,7 @@ function StartDialog({ group, name, files, onClose }) {
     ${files.length > 0 && html`<${Tree} group=${group.name} name=${name} files=${files} deselected=${deselected} onChange=${setDeselected}/>`}
     ${
       mayPublish &&
-      html`<label class="row"><input type="checkbox" checked=${publishes} onChange=${() => setPublishes(!publishes)}/>Publish my changes</label>`
+      html`<label class="row"><input type="checkbox" checked=${publishes} onChange=${() => setPublishes(!publishes)}/>Sync my changes to the group</label>`
     }
     <${HistoryBudget}/>
     ${error && html`<${ErrorNote} error=${error}/>`}

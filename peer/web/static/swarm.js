@@ -4,6 +4,7 @@
 // each cell of the map: the piece's state, and the number of connected peers that have the piece.
 
 import { html } from "/preact.js";
+import { Advanced } from "/components.js";
 import { formatRate, pluralize } from "/format.js";
 import { formatUser, isAccessKey } from "/roles.js";
 
@@ -38,7 +39,10 @@ function PeerRow({ peer, pieces }) {
     <td class="number">${peer.pieces}</td><td class="number">${peer.requests}</td></tr>`;
 }
 
-export function Swarm({ swarm }) {
+export const Swarm = ({ swarm }) =>
+  html`<${Advanced} topic="where the data comes from"><${SwarmDetails} swarm=${swarm}/><//>`;
+
+function SwarmDetails({ swarm }) {
   const cells = [...swarm.states].map((letter, index) => {
     const copies = Number(swarm.copies[index]);
     return { state: letter === "m" && !copies ? "unavailable" : STATES[letter], copies };

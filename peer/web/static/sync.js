@@ -128,7 +128,7 @@ export function SyncPanel({ folders, groups, filesOf, unsharedOf, userHome }) {
     )}
     ${
       !folders.length &&
-      html`<div class="empty"><h2>This device syncs no folders</h2><p>Open a group or one of its folders, and choose Sync.</p></div>`
+      html`<div class="empty"><h2>This device syncs no folders</h2><p>Open a group, and click “Choose what to sync”.</p></div>`
     }`;
 }
 
@@ -178,14 +178,14 @@ function Activity({ folder }) {
   const asked = folder.questions.flatMap((question) => question.paths);
   const rows = [
     [
-      folder.mode === "receive-only" ? "Not shared" : "Not published yet",
+      folder.mode === "receive-only" ? "Not shared" : "Not shared yet",
       names(
         folder.unpublished.filter((path) => !asked.includes(path)),
         totalIfCut(folder.unpublished),
       ),
     ],
     ["To download", names(folder.missing, folder.missing_count)],
-    ["No other full copy", formatList(folder.only_copies)],
+    ["Latest version only here", formatList(folder.only_copies)],
     [isSending(folder) ? "Stay online for" : "Waiting for", awaitedDevices(folder)],
     ["Left out here", formatList(deselectedPaths(folder))],
     [
@@ -281,7 +281,7 @@ function Question({ folder, question }) {
     ...question.paths.map(
       (path) => shortPath(folder, path) + (question.deleted_paths.includes(path) ? " (deleted)" : ""),
     ),
-    ...question.published_paths.map((path) => `${shortPath(folder, path)} (already published)`),
+    ...question.published_paths.map((path) => `${shortPath(folder, path)} (already shared)`),
   ];
   const send = (answer) => callAction("sync.answer", { shared: targetOf(folder), answer, question: id });
   return html`<${Item} title=${message} answers=${Object.entries(answers).map(([answer, label]) => [label, () => send(answer)])}>
@@ -370,7 +370,7 @@ function Side({ label, name, side }) {
     : "A folder, a link, or deleted";
   return html`<figure><figcaption><strong><${SafeName}>${label}<//></strong><p class="quiet">${facts}</p></figcaption>
     ${side?.shared && html`<${Preview} shared=${side.shared} name=${name}/>`}
-    ${side && !side.shared && html`<p class="quiet">It has no preview, because it is not published.</p>`}</figure>`;
+    ${side && !side.shared && html`<p class="quiet">It has no preview, because it is not shared yet.</p>`}</figure>`;
 }
 
 /** A path or a share that cannot be synced. `inner` is set for a path. */

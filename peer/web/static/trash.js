@@ -33,7 +33,7 @@ const reveal = (action, args) =>
         ? showToast(`Showing ${path} in the file manager`)
         : showMessage(
             "File location",
-            html`<p>No file manager could be opened. This is the path on the device that runs the daemon:</p>
+            html`<p>No file manager could be opened. This is the path on the device that runs Trimaran:</p>
               <${CopyField} text=${path} label="Path"/>`,
           ),
     (error) => showMessage("Show in folder", html`<${ErrorNote} error=${error}/>`),

@@ -2,7 +2,7 @@
 
 import { html, useState } from "/preact.js";
 import { callAction, quit, withHints } from "/api.js";
-import { ErrorNote, SafeName, showPrompt, useAction } from "/components.js";
+import { Advanced, ErrorNote, SafeName, showPrompt, useAction } from "/components.js";
 import { Details } from "/details.js";
 import { Devices } from "/devices.js";
 import { pluralize } from "/format.js";
@@ -197,7 +197,7 @@ export function Settings({ limits, me, reachability }) {
       ${error && html`<${ErrorNote} error=${error} onClose=${clearError}/>`}</form>
     <${DesktopSettings}/><${Devices} me=${me}/>
     <section class="card"><h2>Connections</h2><${NetworkSwitch}/>
-      ${reachability && html`<p class="quiet">${reachability}</p>`}</section>
+      ${reachability && html`<${Advanced} topic="addresses"><p class="quiet">${reachability}</p><//>`}</section>
     <section class="card"><h2>Account</h2>
       <p>You are logged in as <strong>${formatUser(me)}</strong>. To set a password, run in a terminal: <code>trimaran passwd</code></p></section>
     <section class="card"><h2>Files</h2>
@@ -214,7 +214,7 @@ async function join(link, name) {
     const otherName =
       error.code === "conflict" &&
       (await showPrompt({
-        title: `${name} is already taken on that cluster`,
+        title: `${name} is already taken in that team`,
         yes: "Join",
         field: { label: "Another name", value: `${name}2` },
       }));

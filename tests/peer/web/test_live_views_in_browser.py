@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from testkit.browser import WANTS_SCREENSHOTS, Browser, assert_accessible, take_screenshot
+from testkit.browser_steps import open_advanced
 from testkit.peers.devices import Devices
 from testkit.trackers.in_memory import stop_node
 from trimaran.hints import command_line
@@ -56,6 +57,7 @@ async def test_the_swarm_view_follows_the_loss_of_a_seeder(
     await cho.limit(download=2 << 20)
     await page.get_by_role("button", name="Download regatta.bin").click()
     await page.get_by_role("link", name="Transfers").click()
+    await open_advanced(page)
     pieces, peers = page.get_by_role("img", name="Piece map"), page.get_by_role("table", name="Peers")
     await pieces.locator(".missing", has_text="3").first.wait_for()
     await pieces.locator(".verified", has_text="2").nth(30 if WANTS_SCREENSHOTS else 4).wait_for()
@@ -71,6 +73,7 @@ async def test_the_swarm_view_follows_the_loss_of_a_seeder(
     await pieces.locator(".unavailable").first.wait_for()
     await assert_fits_a_phone(page)
     await page.get_by_role("button", name="regatta.bin", exact=True).click()
+    await open_advanced(page.get_by_role("dialog"))
     await page.get_by_role("dialog").get_by_role("img", name="Piece map").wait_for()
     await assert_accessible(page)
 

@@ -41,7 +41,7 @@ async def test_edits_in_a_download_and_stray_files_are_named_and_shared(
     await assert_accessible(page)
     await take_screenshot(page, "sync-offer")
     await click(offer, "No thanks")
-    for labels in (["Sync Campaign"], ["New folder"], ["Sync", "A folder on this device…"]):
+    for labels in (["Sync Campaign"], ["New folder"], ["Choose what to sync", "A folder on this device…"]):
         await click(page, *labels)
         await page.get_by_role("dialog").get_by_text(HISTORY_NOTICE).wait_for()
         await click(page, "Close")
@@ -85,7 +85,7 @@ async def test_edits_in_a_download_and_stray_files_are_named_and_shared(
     await ana.sync.add("boats/Diary", write(home_folder / "diary", ana="ana"))
     await offer.get_by_text("Sync Diary to this device?").wait_for()
     await click(offer, "Sync to this device")
-    await page.get_by_role("dialog", name="Share everything in this folder with boats?").wait_for()
+    await page.get_by_role("dialog", name="Add everything in this folder to boats?").wait_for()
     await click(page, "Cancel", "No thanks")
     await offer.wait_for(state="detached")
     assert names(bens / "Diary") == {"monday.txt"}

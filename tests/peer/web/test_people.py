@@ -15,6 +15,7 @@ from peer.rpc.admin import redundancy as redundancy_report
 from peer.rpc.host import Host
 from state_machine.schema.invites import GroupGrant
 from testkit.browser import Browser, assert_accessible, take_screenshot
+from testkit.browser_steps import open_advanced
 from testkit.cli_users import Person
 from testkit.network.ports import free_base_port
 from testkit.peers.devices import Devices
@@ -98,6 +99,7 @@ async def test_an_owner_manages_a_group_in_the_web_ui(browser: Browser, tmp_path
         await page.get_by_text("No active invites.").wait_for()
         ben.answer("share", str(tmp_path / "log.txt"), "--group", "crew")
 
+        await open_advanced(page)
         await button(page, "New key").click()
         await page.get_by_label("Name", exact=True).fill("render farm")
         await button(page, "Create key").click()
@@ -106,6 +108,7 @@ async def test_an_owner_manages_a_group_in_the_web_ui(browser: Browser, tmp_path
         server.variables["TRIMARAN_KEY"] = await create_secret(page, "Create key", "Key")
         server.answer("start")
         keys_page = await people_of(browser, server.answer("ui", "--print")["address"])
+        await open_advanced(keys_page)
         await keys_page.get_by_text("No device replicates or syncs this group.").wait_for()
         assert await section(keys_page, "People").get_by_role("button").count() == 0
         assert await keys_page.get_by_role("group", name="Safety").count() == 0
@@ -157,9 +160,11 @@ async def test_controls_depend_on_the_role_and_redundancy_tracks_the_replicas(
 
     async def expect_in_checklist(text: str) -> None:
         await button(redundancy, "Safety").click()
+        await open_advanced(anas.get_by_role("dialog"))
         await anas.get_by_role("dialog").get_by_text(text).wait_for()
         await button(anas, "Close").click()
 
+    await open_advanced(anas)
     await button(anas, "Add a replica here").click()
     await button(anas, "Choose…").click()
     await button(anas, "disk").click()
@@ -172,6 +177,8 @@ async def test_controls_depend_on_the_role_and_redundancy_tracks_the_replicas(
     await button(bens, "Invite").click()
     await bens.get_by_text("Ask ana for one").wait_for()
     await bens.keyboard.press("Escape")
+    await open_advanced(bens)
+    await section(bens, "Devices").wait_for()
     assert await menu_of(bens, "ben") == ["Leave the group"]
     assert await button(bens, "Actions for ana").count() + await section(bens, "Access keys").count() == 0
     await button(section(bens, "Devices"), "Add a replica here").click()
@@ -251,6 +258,7 @@ async def test_controls_depend_on_the_role_and_redundancy_tracks_the_replicas(
     ]
 
     await anas.get_by_label("Filter Members").fill("")
+    await open_advanced(anas)
     await section(anas, "Devices").get_by_text("Synced folder", exact=True).wait_for()
     await choose(anas, "ben", "Make admin")
     await choose(anas, "ben", "Make member")

@@ -201,7 +201,7 @@ async def test_a_studio_needs_no_terminal(browser: Browser, desktops: list[Deskt
     await button(ben.page, "This device is lost: anas").wait_for()
     await assert_accessible(ben.page)
     await click(ben.page, "This device is lost: anas", "Lock it out")
-    await ben.page.get_by_text("the CA key was replaced").wait_for()
+    await ben.page.get_by_text("master key was replaced").wait_for()
     await assert_accessible(ben.page)
     link = await ben.page.get_by_label("Link", exact=True).input_value()
     await click(ben.page, "Done")
@@ -252,7 +252,7 @@ async def test_a_removed_member_loses_control_of_the_cluster(
     await choose(page, "cho", "Remove from the group")
     await page.get_by_text("The removal alone does not end cho's access").wait_for()
     await click(page, "Remove")
-    await page.get_by_text("revokes all unused invites and all access keys").wait_for()
+    await page.get_by_text("revokes all unused invites and all keys for servers").wait_for()
     await assert_accessible(page)
     if laptop == "off":  # Ana postpones it, and every member sees what remains.
         await click(page, "Not now")
@@ -261,7 +261,7 @@ async def test_a_removed_member_loses_control_of_the_cluster(
         assert "member remove crew cho --remove-trackers" in ben.run("status").stdout
         await click(page, "End cho's control")
     await click(page, "Remove their trackers")
-    await page.get_by_text("cho no longer controls the cluster").wait_for()
+    await page.get_by_text("cho no longer has control").wait_for()
     await page.get_by_text("but still has control").wait_for(state="detached")
     assert ben.answer("status")["former_controllers"] == []
 

@@ -49,7 +49,7 @@ async def test_select_pause_and_resolve_conflicts(
     page = await browser.open(await ben.ui())
     await page.get_by_role("link", name="Campaign").click()
     await page.get_by_role("heading", name="Campaign").wait_for()
-    await click(page, "Sync", "Contents of raw video")
+    await click(page, "Sync this folder", "Contents of raw video")
     dialog = page.get_by_role("dialog")
     await dialog.get_by_role("checkbox", name="raw video").uncheck()
     await dialog.get_by_role("checkbox", name="take2.mov").check()
@@ -112,7 +112,7 @@ async def test_select_pause_and_resolve_conflicts(
     await click(page, "Choose files…")
     await dialog.get_by_role("checkbox", name="raw video").uncheck()
     await click(page, "Apply")
-    await page.get_by_text("Unpublished files stay in").wait_for()
+    await page.get_by_text("Files that are not shared yet stay in").wait_for()
     assert (bens / "raw video/draft.mov").exists()
 
 
@@ -170,7 +170,7 @@ async def test_answer_questions_and_change_files(
     await unreachable(devices.trackers)
     write(bens, plan="written offline")
     await page.get_by_role("link", name="Offline: 1 change waits").click()
-    await page.get_by_text("Not published yet").wait_for()
+    await page.get_by_text("Not shared yet").wait_for()
     assert "https://" not in await page.get_by_role("main").inner_text()
     await assert_accessible(page)
 

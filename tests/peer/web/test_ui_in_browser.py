@@ -197,7 +197,7 @@ async def test_file_table_supports_download_rename_and_removal(
     await page.keyboard.press("Enter")
     await (
         page.get_by_role("row").filter(has_text="credits@1x").get_by_title("online").wait_for()
-    )  # The tooltip of the Copies column.
+    )  # The tooltip of the Devices column.
 
     await page.get_by_text("20 items").wait_for()
     await button(page, "credits@1x").focus()
@@ -476,7 +476,7 @@ async def test_rows_show_working_copies_and_ignore_the_local_replica(
 
     await ben.sync.add("boats/N2", work, mode="send-only")
     await ana.share(make_file(tmp_path, "N2/f", 3).parent, "boats", force=True)
-    await page.get_by_text("Publishing paused").wait_for()
+    await page.get_by_text("not shared until you update").wait_for()
     await button(page, "Update N2").click()
     await page.get_by_label("N2 is synced").wait_for()
     assert (work / "f").stat().st_size == 3
@@ -538,7 +538,7 @@ async def test_start_and_stop_syncing_a_group(
     folder.mkdir(parents=True)
     (folder / "notes.txt").write_text("mine")
     page = await browser.open(await ben.ui())
-    await button(page, "Sync").click()
+    await button(page, "Choose what to sync").click()
     await button(page, "Download everything…").click()
     await button(page, "Another folder…").click()
     for name in ("Trimaran", "boats", "Sync to boats", "Start syncing"):
@@ -552,7 +552,7 @@ async def test_start_and_stop_syncing_a_group(
     await button(page, "Stop syncing").click()
     await page.get_by_text("This device syncs no folders").wait_for()
     await page.get_by_role("link", name="boats").click()
-    await button(page, "Sync").wait_for()
+    await button(page, "Choose what to sync").wait_for()
     assert (folder / "notes.txt").read_text() == "mine"
     await ben.sync.add("boats", folder, mode="receive-only", command="exit 3")
     for _ in ("the group", "the transfers"):
@@ -573,7 +573,7 @@ async def test_every_synced_folder_is_listed_and_can_be_stopped(
         await ana.sync.add(f"boats/{name}", home_folder / name)
     await ana.sync.add("boats/site", home_folder / "deployed", mode="mirror")
     page = await browser.open(await ana.ui())
-    await button(page, "Sync").click()
+    await button(page, "Choose what to sync").click()
     await button(page, "Download everything…").click()
     await button(page, "Start syncing").click()
 
@@ -616,7 +616,7 @@ async def test_working_together_and_downloading_everything_at_the_default_paths(
 
     async def start(*names: str) -> None:
         await dialog.wait_for(state="detached")
-        await button(page, "Sync").click()
+        await button(page, "Choose what to sync").click()
         for name in names:
             await button(dialog, name).click()
 
