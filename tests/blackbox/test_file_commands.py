@@ -94,7 +94,8 @@ def test_sync_add_says_how_much_space_the_history_may_take(ana: Person, tmp_path
     (folder / "poster").write_text("first")
     ana.answer("config", "history_size", "50M")
     command = ("sync", "add", "crew/campaign", str(folder), "--mode", mode)
-    assert "history of all folders may take up to 50.0 MiB" in ana.run(*command).stderr
+    notes = ana.run(*command).stderr
+    assert "grows by up to the size of each file" in notes and "50.0 MiB" not in notes
     assert ana.answer(*command)["history_budget_bytes"] == 50 << 20
     assert "history" not in ana.run(*command, "--quiet").stderr
 

@@ -5,7 +5,6 @@ import { html, useState } from "/preact.js";
 import { callAction } from "/api.js";
 import { ErrorNote, Icon, SafeName, iconOf, useAction } from "/components.js";
 import { formatList, formatSize, pluralize } from "/format.js";
-import { HistoryBudget } from "/history_budget.js";
 import { runJob, runSingleJob } from "/jobs.js";
 import { canWrite } from "/roles.js";
 import { startSync } from "/selective_sync.js";
@@ -39,8 +38,7 @@ export function SyncOffer({ group, folders, defaultFolder }) {
   return html`<section class="note offer" aria-label="Folders to sync">
     <div class="grow"><strong role="status">Sync <${SafeName}>${names}<//> to this device?</strong>
       <p>${pluralize(open.length, "folder")} (${size}) in <code>~/${defaultFolder}</code>.
-        ${" "}${canWrite(group) ? "Changes sync both ways." : "You get every update."}</p>
-      <${HistoryBudget}/></div>
+        ${" "}${canWrite(group) ? "Changes sync both ways." : "You get every update."}</p></div>
     <span class="buttons"><button disabled=${busy} onClick=${() => run(decline)}>No thanks</button>
       <button class="main" disabled=${busy} onClick=${() => run(accept)}><${Icon} name="sync"/>Sync to this device</button></span>
     ${error && html`<${ErrorNote} error=${error} onClose=${clearError}/>`}</section>`;
@@ -59,8 +57,7 @@ export function UnsharedFiles({ group, files, unshared }) {
       .map(
         (item) => html`<${UnsharedItem} key=${item.path} group=${group} files=${files} item=${item}/>`,
       )}</ul>
-    ${unshared.length > limit && html`<button class="small" onClick=${() => setLimit(limit * 4)}>Show more of ${unshared.length}</button>`}
-    ${canWrite(group) && unshared.some((item) => item.kind === "folder") && html`<${HistoryBudget}/>`}</section>`;
+    ${unshared.length > limit && html`<button class="small" onClick=${() => setLimit(limit * 4)}>Show more of ${unshared.length}</button>`}</section>`;
 }
 
 function UnsharedItem({ group, files, item }) {

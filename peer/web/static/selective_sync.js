@@ -17,7 +17,6 @@ import {
   useAction,
 } from "/components.js";
 import { formatList, formatSize, pluralize } from "/format.js";
-import { HistoryBudget } from "/history_budget.js";
 import { useQuery } from "/queries.js";
 import { canWrite } from "/roles.js";
 import { FilePicker } from "/sharing.js";
@@ -221,7 +220,6 @@ function StartDialog({ group, name, files, onClose }) {
       mayPublish &&
       html`<label class="row"><input type="checkbox" checked=${publishes} onChange=${() => setPublishes(!publishes)}/>Sync my changes to the group</label>`
     }
-    <${HistoryBudget}/>
     ${error && html`<${ErrorNote} error=${error}/>`}
     <div class="buttons"><button onClick=${() => setPicking(true)}>Another folder…</button>
       <button class="main" disabled=${busy} onClick=${() => run(start)}>Start syncing</button></div><//>`;

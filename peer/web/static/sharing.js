@@ -6,7 +6,6 @@ import { html, useEffect, useRef, useState } from "/preact.js";
 import { ApiError, callAction, uploadFile, withHints } from "/api.js";
 import { Dialog, ErrorNote, Icon, SafeName, iconOf, showPrompt, showToast, useAction } from "/components.js";
 import { formatList, pluralize } from "/format.js";
-import { HistoryBudget } from "/history_budget.js";
 import { runJob, runSingleJob } from "/jobs.js";
 
 /** This must agree with `is_rule_file` in the daemon. */
@@ -184,7 +183,6 @@ export function NewFolderDialog({ group, parent, onClose }) {
   return html`<${Dialog} title=${`New folder in ${parent.at(-1) ?? group}`} onClose=${onClose}>
     <form onSubmit=${submit}>
       <label>Name of the new folder<input autofocus value=${name} onInput=${(event) => setName(event.target.value)}/></label>
-      ${!parent.length && html`<${HistoryBudget}/>`}
       ${error && html`<${ErrorNote} error=${error}/>`}
       <div class="buttons"><button type="button" onClick=${onClose}>Cancel</button>
         <button class="main" disabled=${busy || !name.trim()}>Create</button></div></form><//>`;
@@ -362,8 +360,7 @@ export function FilePicker({ title, text, confirmLabel, isForSharing, onChosen, 
     ${
       isForSharing &&
       html`<label class="row"><input type="checkbox" checked=${sync && !file} disabled=${Boolean(file)}
-      onChange=${() => setSync(!sync)}/>Keep the folder in sync, and let all members edit it</label>
-      <${HistoryBudget}/>`
+      onChange=${() => setSync(!sync)}/>Keep the folder in sync, and let all members edit it</label>`
     }
     <div class="buttons"><button onClick=${onClose}>Cancel</button>
       <button class="main" disabled=${isDisallowed} onClick=${choose}>

@@ -129,7 +129,19 @@ export function SyncPanel({ folders, groups, filesOf, unsharedOf, userHome }) {
     ${
       !folders.length &&
       html`<div class="empty"><h2>This device syncs no folders</h2><p>Open a group, and click “Choose what to sync”.</p></div>`
-    }`;
+    }
+    ${folders.length > 0 && html`<${HistorySize}/>`}`;
+}
+
+/** The disk space that the history store uses. Its budget is far larger than most folders, so it is named only when it matters. */
+function HistorySize() {
+  const device = useQuery("ui.device", {}).data;
+  if (!device?.history_bytes) {
+    return null;
+  }
+  const { history_bytes: usedBytes, history_budget_bytes: budgetBytes } = device;
+  return html`<p class="quiet">So that you can undo changes, the history of your files takes another ${formatSize(usedBytes)} on this device.
+    ${usedBytes > budgetBytes / 2 && ` Old versions are deleted to keep it below ${formatSize(budgetBytes)}.`}</p>`;
 }
 
 function SyncedFolder({ folder, members, mayWrite, filesOf, unshared, userHome }) {

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 
 import pytest
@@ -14,8 +15,6 @@ from testkit.peers.web_ui import web_ui
 from testkit.waiting import eventually, until
 
 pytestmark = pytest.mark.slow
-
-HISTORY_NOTICE = "may take up to 50.0 MiB"
 
 
 @pytest.fixture(autouse=True)
@@ -36,15 +35,17 @@ async def test_edits_in_a_download_and_stray_files_are_named_and_shared(
     page = await browser.open(await ben.ui())
     offer, unshared = (page.get_by_role("region", name=name) for name in ("Folders to sync", "Not shared"))
     await offer.get_by_text("Sync Campaign to this device?").wait_for()
-    await offer.get_by_text(HISTORY_NOTICE).wait_for()
     await page.get_by_label("Plans is synced").wait_for()
     await assert_accessible(page)
     await take_screenshot(page, "sync-offer")
     await click(offer, "No thanks")
-    for labels in (["Sync Campaign"], ["New folder"], ["Choose what to sync", "A folder on this device…"]):
-        await click(page, *labels)
-        await page.get_by_role("dialog").get_by_text(HISTORY_NOTICE).wait_for()
-        await click(page, "Close")
+
+    # The history has a copy of the folder that Ben added. Its budget of 50 MiB is out of proportion, and is not named.
+    await page.get_by_role("link", name="Synced folders").click()
+    await page.get_by_text(
+        re.compile(r"history of your files takes another [\d.]+ (B|KiB) on this device\.\s*$")
+    ).wait_for()
+    await page.get_by_role("link", name="boats", exact=True).first.click()
 
     # A download is only in the row's menu, and does not look like a synced folder.
     await click(page, "Actions for Campaign")

@@ -162,7 +162,7 @@ def test_a_new_member_is_led_to_the_folder_that_the_group_edits(
     command = shlex.join([sys.executable, "-m", "trimaran", "join", invite, "--name", "fay"])
     shown = run_as_job(command, fay.environment, fay.home.parent, typed="y\n")
     assert f"Sync site (1 B) to {fays}?" in shown
-    assert shown.count("The history of all folders may take up to") == 1
+    assert shown.count("The history on this device grows") == 1
     wait_until((fays / "site/index").exists, 60, "the synced folder")
     assert [(folder["name"], folder["mode"]) for folder in fay.answer("sync", "list")] == [
         ("site", "two-way")
