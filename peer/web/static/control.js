@@ -2,7 +2,7 @@
 
 import { html } from "/preact.js";
 import { callAction } from "/api.js";
-import { highlightCommands, showPrompt } from "/components.js";
+import { Dialog, highlightCommands, showDialog, showPrompt } from "/components.js";
 import { isTabRecent } from "/devices.js";
 import { useActionWithOutcome } from "/lists.js";
 import { useQuery } from "/queries.js";
@@ -38,13 +38,18 @@ export function FormerControllers({ group }) {
   );
   const [run, outcome] = useActionWithOutcome();
   const former = data?.filter((controller) => !controller.is_member) ?? [];
+  const explain = ({ user, description, next_step }) =>
+    showDialog(
+      (close) => html`<${Dialog} title=${`${user} still has control`} onClose=${close}>
+        <p>${description}</p><p>${highlightCommands(next_step)}</p><//>`,
+    );
   return html`${former.map(
     (controller) => html`<div class="note waiting" role="alert" key=${controller.user}>
-    <span class="grow"><strong>${controller.user} is no longer in ${group.name}, but still has control.</strong>
-      ${" "}${controller.description} ${!controller.can_remove && highlightCommands(controller.next_step)}</span>
+    <strong class="grow">${controller.user} is no longer in ${group.name}, but still has control of all accounts and files.</strong>
     ${
-      controller.can_remove &&
-      html`<button onClick=${() => run(() => offerToEndControl(controller))}>End ${controller.user}'s control</button>`
+      controller.can_remove
+        ? html`<button onClick=${() => run(() => offerToEndControl(controller))}>End ${controller.user}'s control</button>`
+        : html`<button onClick=${() => explain(controller)}>What to do</button>`
     }</div>`,
   )}${outcome}`;
 }

@@ -156,7 +156,7 @@ export function Group({
       tab === "files" &&
       !path.length &&
       html`<${SyncOffer} group=${group} folders=${files.filter((file) => offers.includes(file.file_id))}
-        defaultFolder=${defaultFolder}/>`
+        defaultParent=${defaultFolder.split("/")[0]}/>`
     }
     ${tab === "files" && summarized.flatMap((report) => deletionItems(report, group.role !== "reader"))}
     ${tab === "files" && html`<${UnsharedFiles} group=${group} files=${files} unshared=${unsharedHere}/>`}

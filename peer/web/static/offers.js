@@ -4,7 +4,7 @@
 import { html, useState } from "/preact.js";
 import { callAction } from "/api.js";
 import { ErrorNote, Icon, SafeName, iconOf, useAction } from "/components.js";
-import { formatList, formatSize, pluralize } from "/format.js";
+import { formatList, formatSize } from "/format.js";
 import { runJob, runSingleJob } from "/jobs.js";
 import { canWrite } from "/roles.js";
 import { startSync } from "/selective_sync.js";
@@ -13,8 +13,8 @@ import { sharePath } from "/sharing.js";
 const ITEMS_SHOWN = 3;
 const LISTED_MAX = 100; // The daemon lists at most this many changes of a working copy.
 
-/** Offers to sync the two-way `folders` with one click. */
-export function SyncOffer({ group, folders, defaultFolder }) {
+/** Offers to sync the two-way `folders` with one click. `defaultParent` names the directory in which they go. */
+export function SyncOffer({ group, folders, defaultParent }) {
   // The daemon's next list of offers would hide these too, but only after a delay.
   const [answered, setAnswered] = useState([]);
   const [busy, error, run, clearError] = useAction();
@@ -36,9 +36,7 @@ export function SyncOffer({ group, folders, defaultFolder }) {
   const names = formatList(open.map((file) => file.name).sort());
   const size = formatSize(open.reduce((sum, file) => sum + file.size_bytes, 0));
   return html`<section class="note offer" aria-label="Folders to sync">
-    <div class="grow"><strong role="status">Sync <${SafeName}>${names}<//> to this device?</strong>
-      <p>${pluralize(open.length, "folder")} (${size}) in <code>~/${defaultFolder}</code>.
-        ${" "}${canWrite(group) ? "Changes sync both ways." : "You get every update."}</p></div>
+    <span class="grow" role="status">Sync <strong><${SafeName}>${names}<//></strong> (${size}) with your ${defaultParent} folder?</span>
     <span class="buttons"><button disabled=${busy} onClick=${() => run(decline)}>No thanks</button>
       <button class="main" disabled=${busy} onClick=${() => run(accept)}><${Icon} name="sync"/>Sync to this device</button></span>
     ${error && html`<${ErrorNote} error=${error} onClose=${clearError}/>`}</section>`;

@@ -1,5 +1,5 @@
 // The two questions about a group's safety: whether its files survive the loss of a device, and whether sync
-// continues while one is off. A quiet line has the answers, and a dialog has the reasons and the next steps.
+// continues while one is off. One quiet sentence has the answers, and a dialog has the reasons and the next steps.
 
 import { html, useState } from "/preact.js";
 import { Advanced, Dialog, ErrorNote, Icon, highlightCommands } from "/components.js";
@@ -20,13 +20,11 @@ import {
 const POLL_MS = 4_000; // No event reports that a tracker has joined, or that a replica has caught up.
 
 const DURABILITY = {
-  yes: "Files are safe if a device is lost.",
-  soon: "The latest changes are being copied.",
-  probably: "Files are probably safe if a device is lost.",
-  no: "Some files may have no second copy.",
+  yes: "Files are safe if a device is lost",
+  soon: "The latest changes are being copied to another device",
+  probably: "Files are probably safe if a device is lost",
+  no: "Some files may be lost if one device fails",
 };
-const AVAILABILITY = { yes: "Sync continues if a device is off.", no: "Sync may pause if a device is off." };
-const ONLY_TRACKER = "Members and history would be lost with the only tracker.";
 const ANSWERS = {
   yes: { text: "Yes", icon: "done", tone: "good" },
   soon: { text: "Soon", icon: "sync", tone: "moving" },
@@ -40,7 +38,19 @@ function withUnshared(durability) {
   if (durability.answer === "no") {
     return { ...durability, reason: `${durability.reason}, and ${reason}` };
   }
-  return { ...durability, answer: "no", reason, next_step: "Share them under Files." };
+  return { ...durability, answer: "no", reason, next_step: "They are listed under Files." };
+}
+
+/** Return both answers as one sentence. `durability` is the first answer, such as "yes". */
+function summarize(durability, report) {
+  const areFilesSafe = durability !== "no";
+  if (report.availability.answer === "yes") {
+    return `${DURABILITY[durability]}${areFilesSafe ? ", and the group keeps working if one is off" : ""}.`;
+  }
+  const problem = hasOneTracker(report)
+    ? "the group depends on the device that runs its tracker"
+    : "changes may have to wait while a device is off";
+  return `${DURABILITY[durability]}, ${areFilesSafe ? "but" : "and"} ${problem}.`;
 }
 
 /**
@@ -66,8 +76,13 @@ export function Safety({ group, files, hasUnshared }) {
   const needsTracker = Boolean(device && report?.needs_tracker);
   const offers = needsTracker ? report.tracker_offers : [];
   const ownOffer = offers.find((offer) => offer.peer_id === device.peer_id);
-  const approveButton = (pending, approve) => html`<button class="small" key=${pending.peer_id}
-    onClick=${() => run(approve)}>Approve ${formatDevice(pending)}</button>`;
+  const offerNote = (
+    pending,
+    text,
+    review,
+  ) => html`<div class="note" role="status" key=${pending.peer_id + text}>
+    <span class="grow"><strong><bdi>${formatDevice(pending)}</bdi></strong> ${text}</span>
+    <button aria-label=${`Review the offer of ${formatDevice(pending)}`} onClick=${() => run(review)}>Review</button></div>`;
   const actionButton = (label, action) => {
     const onClick = () => {
       setOpen(false);
@@ -82,28 +97,31 @@ export function Safety({ group, files, hasUnshared }) {
     button = actionButton("Stop using this device", stopTracker);
   }
   const durability = report && (hasUnshared ? withUnshared(report.durability) : report.durability);
-  const sentences = [
-    error && `The safety of ${name} cannot be checked right now.`,
-    report && DURABILITY[durability.answer],
-    hasOneTracker(report) && ONLY_TRACKER,
-    report && AVAILABILITY[report.availability.answer],
-    ownOffer && !ownOffer.is_approved && "This device's offer awaits approval.",
-    ownOffer?.is_approved && "This device is starting its tracker.",
-  ];
-  return html`<div class="safety" role="group" aria-label="Safety">
-      <span class="words">${sentences.filter(Boolean).join(" ")}</span>
-      ${offers
-        .filter((pending) => device.is_operator && !pending.is_approved)
-        .map((pending) => approveButton(pending, () => answerOffer(group, pending)))}
-      ${report?.replicas
-        .filter((replica) => isAdmin(group) && !replica.accepted)
-        .map((replica) => approveButton(replica, () => approveReplica(name, replica)))}
-      ${(report || error) && html`<button class="small" onClick=${() => setOpen(true)}>Safety</button>`}</div>${outcome}
+  return html`<div class="safety" role="group" aria-label="Whether the files are safe">
+      <span class="words">${error && "Trimaran cannot check right now whether the files are safe."}
+        ${report && summarize(durability.answer, report)}</span>
+      ${(report || error) && html`<button class="small" onClick=${() => setOpen(true)}>Details</button>`}</div>${outcome}
+    ${offers
+      .filter((pending) => device.is_operator && !pending.is_approved)
+      .map((pending) =>
+        offerNote(pending, `offers to keep ${name} online.`, () => answerOffer(group, pending)),
+      )}
+    ${report?.replicas
+      .filter((replica) => isAdmin(group) && !replica.accepted)
+      .map((replica) =>
+        offerNote(replica, `offers to store all files and versions of ${name}.`, () =>
+          approveReplica(name, replica),
+        ),
+      )}
+    ${
+      ownOffer &&
+      html`<p class="note" role="status">${ownOffer.is_approved ? "This device is starting its tracker." : "This device's offer awaits approval."}</p>`
+    }
     ${report?.offer_failure && html`<p class="note waiting" role="alert">This device's offer has failed. ${report.offer_failure}</p>`}
     ${needsTracker && html`<${TrackerProposal} report=${report} device=${device}/>`}
     ${
       isOpen &&
-      html`<${Dialog} title=${`Safety of ${name}`} onClose=${() => setOpen(false)}>
+      html`<${Dialog} title=${"If a device is lost or off"} onClose=${() => setOpen(false)}>
       ${error && html`<${ErrorNote} error=${error}/>`}
       ${report && html`<${Answers} report=${{ ...report, durability }} button=${button}/>`}<//>`
     }`;

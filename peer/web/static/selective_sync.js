@@ -185,7 +185,7 @@ export async function startSync(
     mode: publishes ? "two-way" : "receive-only",
     exclude: deselected.map(exactPattern),
   });
-  showToast(warnings[0] ?? `Started to sync ${name || group.name}.`);
+  showToast(warnings[0] ?? `Started to sync ${name || group.name} in ${target.path}.`);
   return true;
 }
 

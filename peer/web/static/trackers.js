@@ -19,7 +19,7 @@ const hasTwoDevices = (report) => hasOneTracker(report) && report.tracker_candid
 
 /** Says on which devices to add trackers, and what that costs. */
 export function TrackerAdvice({ report }) {
-  const steps = "open this group, choose “Safety”, and then “Use this device”";
+  const steps = "open this group, choose “Details”, and then “Use this device”";
   if (hasTwoDevices(report)) {
     return html`<p>${TWO_DEVICES} To add it, on ${formatDevice(report.tracker_candidates[0])}, ${steps}.</p>`;
   }
@@ -46,15 +46,15 @@ export function TrackerProposal({ report, device }) {
     setClosed(true);
   };
   const explain = async () => {
-    const note = html`<${TrackerAdvice} report=${report}/><p>You then approve each device here.</p>
+    const note = html`<p>This device runs your team's only tracker. With trackers on two more devices, any two are enough.</p>
+      <${TrackerAdvice} report=${report}/><p>You then approve each device here.</p>
       <${NetworkSwitch}/>`;
     if (await showPrompt({ title: "Add two trackers", note, yes: "Got it", no: "Later" })) {
       await close();
     }
   };
   return html`<section class="note offer" aria-label="Add trackers">
-    <div class="grow"><strong role="status">Keep syncing while this device is off or away?</strong>
-      <p>It runs your team's only tracker. With trackers on two more devices, any two are enough.</p></div>
+    <strong class="grow" role="status">Keep the group working while this device is off or away?</strong>
     <span class="buttons"><button disabled=${busy} onClick=${() => run(close)}>No thanks</button>
       <button class="main" disabled=${busy} onClick=${() => run(explain)}>Show me how</button></span>
     ${error && html`<${ErrorNote} error=${error} onClose=${clearError}/>`}</section>`;

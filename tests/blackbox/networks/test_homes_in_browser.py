@@ -135,8 +135,8 @@ async def test_three_homes_form_a_cluster_and_one_laptop_travels(internet: Inter
         await anas.keyboard.press("Escape")
 
         await join_and_sync(pages[ben], "ben", await create_invite(anas))
-        await anas.get_by_text("Members and history would be lost with the only tracker.").wait_for()
-        await click(anas, "Safety")
+        await anas.get_by_text("the group depends on the device that runs its tracker").wait_for()
+        await click(anas, "Details")
         await anas.get_by_text(
             "a second tracker lets one of them travel, but sync then needs both"
         ).wait_for()
@@ -152,17 +152,19 @@ async def test_three_homes_form_a_cluster_and_one_laptop_travels(internet: Inter
         await take_screenshot(anas, "add-trackers")
         await click(anas, "Got it")
         await anas.reload()
-        await anas.get_by_text("Sync may pause if a device is off.").wait_for()
+        await anas.get_by_text("the group depends on the device that runs its tracker").wait_for()
         assert not await proposal.count() and not await pages[ben].get_by_text("Show me how").count()
 
         for laptop in (ben, cho):
-            await click(pages[laptop], "Safety", "Use this device")
+            await click(pages[laptop], "Details", "Use this device")
             await allow_connections(pages[laptop])
             await assert_accessible(pages[laptop])
             await click(pages[laptop], "Offer this device")
-            await click(anas, f"Approve {laptop.name}'s device", "Approve and give full control")
+            await click(anas, f"Review the offer of {laptop.name}'s device", "Approve and give full control")
         for page in pages.values():
-            await page.get_by_text("Sync continues if a device is off.").wait_for(timeout=WAIT_SECONDS * 1000)
+            await page.get_by_text("the group keeps working if one is off").wait_for(
+                timeout=WAIT_SECONDS * 1000
+            )
 
         team.go_to_cafe(ana)
         team.close_lid(cho)
@@ -170,5 +172,5 @@ async def test_three_homes_form_a_cluster_and_one_laptop_travels(internet: Inter
 
         team.open_lid(cho)
         await exchange_edits(folders, ana, ben, cho)
-        await click(pages[cho], "Safety", "Stop using this device", "Stop the tracker")
+        await click(pages[cho], "Details", "Stop using this device", "Stop the tracker")
         await pages[cho].get_by_text("This device no longer runs a tracker.").wait_for()

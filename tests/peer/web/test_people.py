@@ -84,7 +84,7 @@ async def test_an_owner_manages_a_group_in_the_web_ui(browser: Browser, tmp_path
         ana.answer("start", "--name", "ana", "--listen", "0.0.0.0:0", "--base-port", str(free_base_port(1)))
         ana.answer("share", str(tmp_path / "route.gpx"), "--group", "crew")
         page = await people_of(browser, ana.answer("ui", "--print")["address"])
-        await page.get_by_text("Sync may pause if a device is off.").wait_for()
+        await page.get_by_text("the group depends on the device that runs its tracker").wait_for()
 
         revoked = await invite(page)
         await button(page, "Invite").click()
@@ -111,7 +111,7 @@ async def test_an_owner_manages_a_group_in_the_web_ui(browser: Browser, tmp_path
         await open_advanced(keys_page)
         await keys_page.get_by_text("No device replicates or syncs this group.").wait_for()
         assert await section(keys_page, "People").get_by_role("button").count() == 0
-        assert await keys_page.get_by_role("group", name="Safety").count() == 0
+        assert await keys_page.get_by_role("group", name="Whether the files are safe").count() == 0
         await keys_page.close()
         await invite(page)
         await section(page, "Invites").get_by_text("Member, by ana").wait_for()
@@ -156,10 +156,10 @@ async def test_controls_depend_on_the_role_and_redundancy_tracks_the_replicas(
     (tmp_path / "model").write_text("weights")
     await ana.share(tmp_path / "model", "boats")
     anas = await people_of(browser, await ana.ui())
-    redundancy = anas.get_by_role("group", name="Safety")
+    redundancy = anas.get_by_role("group", name="Whether the files are safe")
 
     async def expect_in_checklist(text: str) -> None:
-        await button(redundancy, "Safety").click()
+        await button(redundancy, "Details").click()
         await open_advanced(anas.get_by_role("dialog"))
         await anas.get_by_role("dialog").get_by_text(text).wait_for()
         await button(anas, "Close").click()
@@ -184,10 +184,10 @@ async def test_controls_depend_on_the_role_and_redundancy_tracks_the_replicas(
     await button(section(bens, "Devices"), "Add a replica here").click()
     await bens.get_by_label("A new or empty folder").fill(str(tmp_path / "kept"))
     await button(bens, "Add replica").click()
-    await button(redundancy, "Approve ben's device").wait_for()
+    await button(anas, "Review the offer of ben's device").wait_for()
     await expect_in_checklist("awaiting approval: ben's device")
     await bens.get_by_text("an admin must approve it in this list").wait_for()
-    await button(redundancy, "Approve ben's device").click()
+    await button(anas, "Review the offer of ben's device").click()
     await confirm(anas, "Approve")
 
     async def is_replicated() -> bool:
@@ -204,10 +204,10 @@ async def test_controls_depend_on_the_role_and_redundancy_tracks_the_replicas(
     async def same_device(_host: Host, nodes: list[t.NodeView]) -> list[str]:
         return ["nas" for _ in nodes]
 
-    await refresh_and_expect("Files are safe if a device is lost. Sync continues")
+    await refresh_and_expect("Files are safe if a device is lost, and the group keeps working")
     with monkeypatch.context() as patch:
         patch.setattr(redundancy_report, "_devices_of", same_device)
-        await refresh_and_expect("Sync may pause")
+        await refresh_and_expect("changes may have to wait")
         await expect_in_checklist("run on the same device")
 
     await anas.get_by_role("link", name="Files").click()
@@ -232,7 +232,7 @@ async def test_controls_depend_on_the_role_and_redundancy_tracks_the_replicas(
     await choose(anas, "ben", "Make reader")
     await confirm(anas, "Change the role", "This revokes the replica on ben's device.")
     await expect_in_checklist("1 of 2 replicas, on ana's device")
-    await bens.get_by_role("group", name="Safety").wait_for(state="detached")
+    await bens.get_by_role("group", name="Whether the files are safe").wait_for(state="detached")
     assert await button(bens, "Invite").count() + await section(bens, "Public links").count() == 0
     await bens.close()
 
@@ -277,8 +277,8 @@ async def test_controls_depend_on_the_role_and_redundancy_tracks_the_replicas(
 
     monkeypatch.setattr(redundancy_report, "RISK_SECONDS_MAX", 0.5)
     await unreachable(devices.trackers)
-    await refresh_and_expect("The safety of boats cannot be checked right now.")
-    await button(redundancy, "Safety").click()
+    await refresh_and_expect("cannot check right now whether the files are safe.")
+    await button(redundancy, "Details").click()
     await anas.get_by_role("dialog").get_by_role("alert").wait_for()
 
 

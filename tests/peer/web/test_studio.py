@@ -30,7 +30,7 @@ from trimaran.home import lock_holder, tracker_folder
 
 pytestmark = pytest.mark.slow
 
-SAFE = "Files are safe if a device is lost. Sync continues if a device is off."
+SAFE = "Files are safe if a device is lost, and the group keeps working if one is off."
 WAIT_SECONDS = 120
 
 
@@ -110,7 +110,7 @@ class Desktop:
             process.kill()
 
     async def offer_itself(self) -> None:
-        await click(self.page, "Safety", "Use this device", "Offer this device")
+        await click(self.page, "Details", "Use this device", "Offer this device")
 
 
 @pytest.fixture
@@ -135,7 +135,7 @@ async def test_a_studio_needs_no_terminal(browser: Browser, desktops: list[Deskt
     await ana.page.get_by_label("Name of the new group").fill("Studio")
     await click(ana.page, "Create")
     await ana.page.get_by_text("There are no files here yet").wait_for()
-    assert await ana.page.get_by_role("group", name="Safety").count() == 0
+    assert await ana.page.get_by_role("group", name="Whether the files are safe").count() == 0
     await share_folder(ana.page, ana.campaign)
     for desktop, name in ((ben, "Ben"), (cho, "Cho")):
         await desktop.set_up(browser, name, await create_invite(ana.page))
@@ -146,8 +146,8 @@ async def test_a_studio_needs_no_terminal(browser: Browser, desktops: list[Deskt
         return [desktop.campaign / name for desktop in (ana, ben, cho)]
 
     # The synced folders make the files safe. Two more devices offer a tracker, and Ana approves each.
-    await ben.page.get_by_text("Files are safe if a device is lost. Sync may pause").wait_for()
-    await click(ben.page, "Safety")
+    await ben.page.get_by_text("Files are safe if a device is lost, but the group depends on").wait_for()
+    await click(ben.page, "Details")
     await assert_accessible(ben.page)
     await take_screenshot(ben.page, "redundancy")
     await click(ben.page, "Close")
@@ -156,7 +156,7 @@ async def test_a_studio_needs_no_terminal(browser: Browser, desktops: list[Deskt
         await desktop.page.get_by_text("offer awaits approval").wait_for()
         await eventually(ana.page.title, lambda title: title == "(1) Trimaran")
         assert not tracker_folder(desktop.person.home).exists()
-        await click(ana.page, f"Approve {device}")
+        await click(ana.page, f"Review the offer of {device}")
         await assert_accessible(ana.page)
         await click(ana.page, "Approve and give full control")
     await cho.page.get_by_text(SAFE).wait_for()
@@ -214,7 +214,7 @@ async def test_a_studio_needs_no_terminal(browser: Browser, desktops: list[Deskt
     await click(replacement.page, "Sync to this device")
     await until_content("cover", replacement.campaign / "photos/cover.txt")
     await replacement.offer_itself()
-    await click(ben.page, "Approve Ana's anas-new", "Approve and give full control")
+    await click(ben.page, "Review the offer of Ana's anas-new", "Approve and give full control")
     await replacement.page.get_by_text(SAFE).wait_for()
     await assert_accessible(replacement.page)
 

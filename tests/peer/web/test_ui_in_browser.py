@@ -154,7 +154,11 @@ async def test_file_table_supports_download_rename_and_removal(
 
     page = await browser.open(await ben.ui())
     await page.get_by_text("20 items").wait_for()
-    await page.get_by_role("group", name="Safety").get_by_text("if a device is off").wait_for()
+    await (
+        page.get_by_role("group", name="Whether the files are safe")
+        .get_by_role("button", name="Details")
+        .wait_for()
+    )
     assert await page.evaluate(COUNT_VISIBLE_ROWS) >= 14
     await wait_until_first_row(page, "Contracts")
     await button(page, "Download regatta.mkv").click()
