@@ -1,5 +1,5 @@
-// The view of one group: its breadcrumb and toolbar, the Files, Changes, People and Trash tabs, notices about
-// downloads, and the state of its synced folders.
+// The view of one group: its breadcrumb and toolbar, the Files, Changes, People, Links and Trash tabs, notices
+// about downloads, and the state of its synced folders.
 //
 // `group.role` is null while the user's join request is pending. A problem with `consent` is a download that
 // needs confirmation. A transfer row without a `manifest_id` is a share that is queued until a tracker is
@@ -13,11 +13,11 @@ import { FormerControllers } from "/control.js";
 import { Details } from "/details.js";
 import { Stepper } from "/gallery.js";
 import { runSingleJob } from "/jobs.js";
-import { InviteDialog } from "/links.js";
+import { InviteDialog, PublicLinks } from "/links.js";
 import { SyncOffer, UnsharedFiles } from "/offers.js";
 import { People } from "/people.js";
 import { Safety } from "/safety.js";
-import { isAccessKey } from "/roles.js";
+import { canWrite, isAccessKey } from "/roles.js";
 import { awaitsSync } from "/rows.js";
 import { folderRoute, routeTo, setSearch, shareRef } from "/routes.js";
 import {
@@ -109,6 +109,9 @@ export function Group({
   const tabContent = () => {
     if (tab === "people") {
       return html`<${People} group=${group} me=${me}/>`;
+    }
+    if (tab === "links" && canWrite(group)) {
+      return html`<div class="people"><${PublicLinks} group=${group}/></div>`;
     }
     if (tab === "changes") {
       return html`<${Changes} group=${group} files=${files}/>`;
@@ -231,7 +234,7 @@ function Tabs({ group, tab }) {
   const link = (name, text, badge) => html`<a href=${routeTo("group", group.name, name)}
     aria-current=${tab === name ? "page" : null}>${text}${badge}</a>`;
   return html`<nav class="tabs" aria-label="Group sections">
-    ${link("files", "Files")}${link("changes", "Changes")}${link("people", "People", html`<${Badge} count=${group.requests.length}/>`)}${link("trash", "Trash")}</nav>`;
+    ${link("files", "Files")}${link("changes", "Changes")}${link("people", "People", html`<${Badge} count=${group.requests.length}/>`)}${canWrite(group) && link("links", "Links")}${link("trash", "Trash")}</nav>`;
 }
 
 /** Download errors and confirmation prompts, and notices about shares that the group does not have yet. */

@@ -189,8 +189,14 @@ const confirmEnablingLinks = (group) =>
     work: () => callAction("groups.config", { group, changes: { public_links: true } }),
   });
 
-/** Show the dialog that creates a public link. If the group has disabled them, first ask its owner to enable them. */
+/** Show the dialog that creates a public link. If the group has disabled them, its owner is offered to enable them, and others are told whom to ask. */
 export async function createPublicLink(group, file, entry) {
+  if (!group.public_links && group.role !== "owner") {
+    return showDialog(
+      (close) => html`<${Dialog} title="Public links are disabled" onClose=${close}>
+        <p>Ask ${group.owner} to enable them, under Links in ${group.name}.</p><//>`,
+    );
+  }
   if (!group.public_links && !(await confirmEnablingLinks(group.name))) {
     return;
   }
@@ -200,14 +206,14 @@ export async function createPublicLink(group, file, entry) {
     callAction("ui.public_link", { shared, valid_seconds: Number(seconds) }).catch(
       withHints({
         "not-shared-here": "Download the complete current version first.",
-        "public-links-off": "The owner can enable them under People.",
+        "public-links-off": "The owner can enable them under Links.",
       }),
     );
   const renderResult = (created) => html`<${CopyField} text=${created.url} label="Link"/>
-    <p>Anyone ${created.is_local ? "in your network " : ""}with this link can download <bdi>${name}</bdi> until ${formatTime(created.expires_at)}. You can revoke it under People.</p>
-    <p>It serves version ${created.version}, even after a later change.</p>
+    <p>Anyone ${created.is_local ? "in your network " : ""}with this link can download <bdi>${name}</bdi> until ${formatTime(created.expires_at)}. You can revoke it under Links.</p>
+    <p>They get it as it is now, without your later changes.</p>
     <${Warning} text=${created.warnings.join(" ")}/>
-    <${Warning} text=${!created.is_kept && "This device could not keep a copy, so the link stops working if that version is overwritten."}/>
+    <${Warning} text=${!created.is_kept && "This device could not keep a copy, so the link stops working if it is changed."}/>
     <${Warning} text=${!created.encrypted && "The connection is not encrypted: others on the network can read the link and the file."}/>`;
   return showDialog((close) => {
     return html`<${SecretDialog} title=${`Public link to ${name}`} noun="link" yes="Create link" create=${create} renderResult=${renderResult}
@@ -242,7 +248,7 @@ export function PublicLinks({ group: { name: group, role, owner, changes, public
           label: `public link to ${link.path || link.name}`,
           cells: [
             link.path ? `${link.name}/${link.path}` : link.name,
-            link.is_outdated ? warningText(`${link.version} (outdated)`) : link.version || "",
+            link.is_outdated ? warningText("Outdated") : !link.reason && "Current",
             link.reason
               ? warningText(link.ended_at ? `Ended: ${link.reason}` : link.reason)
               : `${formatTime(link.expires_at)}${link.is_local ? "; only in your network" : ""}`,

@@ -1,5 +1,5 @@
 // The People tab of a group. This module implements the join requests and the member list, which both come
-// from the group's document, and arranges the sections for devices, invites, keys and public links.
+// from the group's document, and arranges the sections for invites, devices and keys.
 
 import { html, useState } from "/preact.js";
 import { callAction } from "/api.js";
@@ -7,7 +7,7 @@ import { Advanced, showPrompt, showToast } from "/components.js";
 import { offerToEndControl } from "/control.js";
 import { LostDeviceDialog } from "/devices.js";
 import { NAMES_SHOWN, formatDate, pluralize } from "/format.js";
-import { AccessKeys, Invites, PublicLinks } from "/links.js";
+import { AccessKeys, Invites } from "/links.js";
 import {
   List,
   confirmAction,
@@ -17,7 +17,7 @@ import {
 } from "/lists.js";
 import { useQuery } from "/queries.js";
 import { GroupDevices } from "/replicas.js";
-import { canWrite, isAdmin } from "/roles.js";
+import { isAdmin } from "/roles.js";
 
 const RANKS = { reader: 0, member: 1, admin: 2, owner: 3 };
 const ROLES = { reader: "Reader", member: "Member", admin: "Admin", owner: "Owner" };
@@ -26,7 +26,6 @@ export function People({ group, me }) {
   return html`<div class="people" role="region" aria-label="People">
     <${Requests} group=${group}/><${Members} group=${group} me=${me}/>
     ${isAdmin(group) && html`<${Invites} group=${group}/>`}
-    ${canWrite(group) && html`<${PublicLinks} group=${group}/>`}
     <${Advanced} topic="devices, servers and automation"><${GroupDevices} group=${group} me=${me}/>
       ${isAdmin(group) && html`<${AccessKeys} group=${group}/>`}<//></div>`;
 }

@@ -261,9 +261,8 @@ function menuOf({ item, local: { row }, status, group, onOpen, onGet, onSync }) 
   const isStopped = ["paused", "failed"].includes(row?.state);
   const isOnDisk = isShare ? status.isHere || row?.state === "complete" : item.mark;
   // `public_links` is undefined while no tracker is reachable.
-  const mayEnableLinks = group?.public_links === false && group.role === "owner";
   const mayLink =
-    (isShare || entry.kind === "file") && file && (group?.public_links || mayEnableLinks) && canWrite(group);
+    (isShare || entry.kind === "file") && file && group?.public_links !== undefined && canWrite(group);
   const confirmAndRemove = async () => {
     if (!(await confirmRemoval(group, [file]))) {
       return;

@@ -212,10 +212,19 @@ async def test_controls_depend_on_the_role_and_redundancy_tracks_the_replicas(
 
     await anas.get_by_role("link", name="Files").click()
     assert "Create a public link" in await menu_of(anas, "model"), "the owner is offered to enable links"
-    await anas.get_by_role("link", name="People").click()
+    await ben.get("boats/model", tmp_path / "bens")
+    await bens.get_by_role("link", name="Files").click()
+    await bens.get_by_label("model is on this device").wait_for()
+    await choose(bens, "model", "Create a public link")
+    await bens.get_by_text("Ask ana to enable them").wait_for()
+    await button(bens, "Close").click()
+    for page in (anas, bens):
+        await page.get_by_role("link", name="Links").click()
     await button(anas, "Enable public links").click()
     await confirm(anas, "Enable")
     await bens.get_by_text("Members can create public links").wait_for()
+    for page in (anas, bens):
+        await page.get_by_role("link", name="People").click()
     await ben.sync.add("boats", tmp_path / "synced", mode="receive-only")
     await button(anas, "Let all members replace files").click()
     await confirm(anas, "Allow")
@@ -225,15 +234,16 @@ async def test_controls_depend_on_the_role_and_redundancy_tracks_the_replicas(
     await confirm(anas, "Cancel", "for 30 days")
     await choose(anas, "model", "Create a public link")
     assert await create_secret(anas, "Create link", "Link") == (await ana.links.list())[0].url
-    await anas.get_by_role("link", name="People").click()
+    await anas.get_by_role("link", name="Links").click()
     await choose(anas, "public link to model", "Revoke")
     await anas.get_by_text("This device has no public links.").wait_for()
 
+    await anas.get_by_role("link", name="People").click()
     await choose(anas, "ben", "Make reader")
     await confirm(anas, "Change the role", "This revokes the replica on ben's device.")
     await expect_in_checklist("1 of 2 replicas, on ana's device")
     await bens.get_by_role("group", name="Whether the files are safe").wait_for(state="detached")
-    assert await button(bens, "Invite").count() + await section(bens, "Public links").count() == 0
+    assert await button(bens, "Invite").count() + await bens.get_by_role("link", name="Links").count() == 0
     await bens.close()
 
     list_members = members.list_members
