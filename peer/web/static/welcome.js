@@ -19,9 +19,18 @@ function Welcome() {
       ),
     );
   };
+  // Enter after the name must not start a new team for someone who was about to paste an invite.
+  const moveToInvite = (event) => {
+    const { link } = event.target.form;
+    if (event.key === "Enter" && !link.value) {
+      event.preventDefault();
+      link.focus();
+    }
+  };
   return html`<main class="welcome"><h1>Welcome to Trimaran</h1>
     <form class="card" onSubmit=${submit}>
-      <label>Your name<span class="row"><input name="user" required=${!isDeviceInvite} autofocus maxlength="64" autocomplete="off"/></span></label>
+      <label>Your name<span class="row"><input name="user" required=${!isDeviceInvite} autofocus maxlength="64" autocomplete="off"
+        onKeyDown=${moveToInvite}/></span></label>
       <label>Invite link (optional)
         <span class="row"><input name="link" placeholder="trimaran-join:…" autocomplete="off"
           onInput=${({ target }) => setDeviceInvite(target.value.includes("trimaran-device:"))}/></span></label>

@@ -51,6 +51,9 @@ async def test_a_new_member_is_in_sync_after_three_clicks(browser: Browser, tmp_
             await share_folder(anas, anas_files / name)
         invite = await create_invite(anas)
 
+        await bens.get_by_label("Your name").fill("ben")
+        await bens.keyboard.press("Enter")
+        assert await bens.evaluate("document.activeElement.name") == "link", "Enter must not start a team"
         await submit_welcome_page(bens, "ben", invite[:-4])
         await bens.get_by_text("The link is incomplete.").wait_for()
         await submit_welcome_page(bens, "ana", invite)
