@@ -22,6 +22,13 @@ _COLOUR_RULES = {"runOnly": ["color-contrast", "link-in-text-block"]}
 _VIOLATIONS = """async (options) => (await axe.run({resultTypes: ["violations"], ...options})).violations.flatMap((rule) =>
     rule.nodes.map((node) => `${rule.id}: ${node.html.slice(0, 200)}: ${node.failureSummary}`))"""
 
+_TIDY_FOR_SCREENSHOT = """(home) => {
+  document.querySelector(".toast").togglePopover(false);
+  for (const { firstChild: text } of document.querySelectorAll("code")) {
+    text?.replaceData(0, text.length, text.data.replace(home, "~"));
+  }
+}"""
+
 
 class Browser:
     """Opens pages in Chromium. `faults` collects their console errors, such as Content Security Policy violations."""
@@ -82,6 +89,7 @@ async def assert_accessible(page: Any) -> None:
 
 
 async def take_screenshot(page: Any, name: str) -> None:
-    """Save a screenshot for the documentation if `TRIMARAN_PICTURES` is set."""
+    """Save a screenshot for the documentation if `TRIMARAN_PICTURES` is set, without toasts and temporary paths."""
     if WANTS_SCREENSHOTS:
+        await page.evaluate(_TIDY_FOR_SCREENSHOT, str(Path.home()))
         await page.screenshot(path=PICTURES / f"{name}.png")

@@ -115,7 +115,7 @@ class Desktop:
 
 @pytest.fixture
 def desktops(tmp_path: Path) -> Iterator[list[Desktop]]:
-    made = [Desktop(tmp_path, machine) for machine in ("anas", "bens", "chos", "anas-new")]
+    made = [Desktop(tmp_path, machine) for machine in ("laptop", "desktop", "notebook", "new-laptop")]
     yield made
     for desktop in made:
         desktop.power_off()
@@ -151,7 +151,7 @@ async def test_a_studio_needs_no_terminal(browser: Browser, desktops: list[Deskt
     await assert_accessible(ben.page)
     await take_screenshot(ben.page, "redundancy")
     await click(ben.page, "Close")
-    for desktop, device in ((ben, "Ben's bens"), (cho, "Cho's chos")):
+    for desktop, device in ((ben, "Ben's desktop"), (cho, "Cho's notebook")):
         await desktop.offer_itself()
         await desktop.page.get_by_text("offer awaits approval").wait_for()
         await eventually(ana.page.title, lambda title: title == "(1) Trimaran")
@@ -198,9 +198,9 @@ async def test_a_studio_needs_no_terminal(browser: Browser, desktops: list[Deskt
     await ana.page.close()
     await ben.page.get_by_role("link", name="People").click()
     await choose(ben.page, "Ana", "A device is lost…")
-    await button(ben.page, "This device is lost: anas").wait_for()
+    await button(ben.page, "This device is lost: laptop").wait_for()
     await assert_accessible(ben.page)
-    await click(ben.page, "This device is lost: anas", "Lock it out")
+    await click(ben.page, "This device is lost: laptop", "Lock it out")
     await ben.page.get_by_text("master key was replaced").wait_for()
     await assert_accessible(ben.page)
     link = await ben.page.get_by_label("Link", exact=True).input_value()
@@ -214,7 +214,7 @@ async def test_a_studio_needs_no_terminal(browser: Browser, desktops: list[Deskt
     await click(replacement.page, "Sync to this device")
     await until_content("cover", replacement.campaign / "photos/cover.txt")
     await replacement.offer_itself()
-    await click(ben.page, "Review the offer of Ana's anas-new", "Approve and give full control")
+    await click(ben.page, "Review the offer of Ana's new-laptop", "Approve and give full control")
     await replacement.page.get_by_text(SAFE).wait_for()
     await assert_accessible(replacement.page)
 
@@ -226,7 +226,8 @@ def start_three_trackers(ana: Person, ben: Person, cho: Person) -> None:
         person.answer("join", ana.answer("invite", "create", "crew")["link"], "--name", name)
         person.answer("start")
         person.answer("cluster", "offer", "crew")
-        ana.answer("cluster", "approve", "crew", f"{name}/{name}s", "--yes")
+        device = person.variables["TRIMARAN_MACHINE"]
+        ana.answer("cluster", "approve", "crew", f"{name}/{device}", "--yes")
         wait_until(partial(is_ready, ana, count), WAIT_SECONDS, "the new tracker")
 
 
