@@ -23,13 +23,12 @@ from cluster.client.errors import TrackerError
 from cluster.node.config import load_config
 from cluster.node.data_folder import DataFolder
 from cluster.node.errors import ConfigError
-from peer.embedded_tracker.node import recorded_data_folder
 from peer.embedded_tracker.operator import issue_operator_certificate
 from peer.home.account import tracker_client
 from trimaran.errors import DeniedError, usage_error
 from trimaran.formatting import format_time
 from trimaran.hints import command_line
-from trimaran.home import has_tracker, tracker_folder
+from trimaran.home import has_tracker, recorded_data_folder, tracker_folder
 from trimaran.system.durable_files import write_durably
 
 from .common_options import CommonOptions, login_name

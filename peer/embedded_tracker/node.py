@@ -40,20 +40,27 @@ from peer.router.port_mapping import PortMapping
 from peer.supervision.stacks import idle
 from peer.supervision.supervisor import Supervisor
 from state_machine.commands import ClaimTracker
-from trimaran.errors import ConflictError, UsageError
+from trimaran.errors import ConflictError
 from trimaran.formatting import format_time
 from trimaran.hints import LAPTOP_TRACKER_ADVICE, command_line
-from trimaran.home import has_tracker, lock_holder, saved_ca_path, tracker_folder
+from trimaran.home import (
+    FOLDER_NOTE,
+    has_tracker,
+    lock_holder,
+    record_data_folder,
+    recorded_data_folder,
+    saved_ca_path,
+    tracker_folder,
+)
 from trimaran.network.addresses import host_and_port, is_ip_address, is_loopback, join_host_port
 from trimaran.network.own_addresses import LOOPBACK, local_ip_addresses
 from trimaran.network.ports import free_port
 from trimaran.settings import HomeOptions
 from trimaran.system.durable_files import sync_folder, write_durably
-from trimaran.system.ownership import make_private_folder, reject_foreign_owner
+from trimaran.system.ownership import make_private_folder
 from trimaran.tasks import cancel_and_wait
 
 FIRST_PORT = 7000
-FOLDER_NOTE = "tracker-folder"  # A file in the home that contains the path of a node's data folder.
 ORPHAN_SECONDS_MAX = 10.0  # How long to wait for the tracker of a killed daemon to release its lock.
 HANDOVER_CHECK_SECONDS = 5.0
 MAPPING_RENEW_SECONDS = (
@@ -67,23 +74,6 @@ class NodeAddress(NamedTuple):
 
     port: int | None = None  # The port on which it listens. None picks one.
     external_url: str = ""  # The URL at which the other nodes reach it, if not at an address of this device.
-
-
-def record_data_folder(home: Path, data_dir: Path) -> None:
-    """Record a node's data folder in the home as the default for operator commands. Write errors are ignored."""
-    with suppress(OSError):
-        make_private_folder(home, parents=True)
-        (home / FOLDER_NOTE).write_text(f"{data_dir.absolute()}\n", encoding="utf-8")
-
-
-def recorded_data_folder(home: Path) -> Path | None:
-    """Return the data folder that `tracker init` or a similar command recorded in the home, or None."""
-    try:
-        folder = Path((home / FOLDER_NOTE).read_text(encoding="utf-8").strip())
-        reject_foreign_owner(folder)
-    except (OSError, UsageError):  # Another user may have recreated a deleted folder in /tmp.
-        return None
-    return folder
 
 
 def create_tracker(options: HomeOptions, port: int | None) -> HomeOptions:

@@ -15,11 +15,11 @@ from cluster.api.types import CreateOperator, OperatorResponse
 from cluster.client.client import TrackerClient
 from cluster.node.config import load_config
 from cluster.node.data_folder import DataFolder
-from peer.embedded_tracker.node import recorded_data_folder, tracker_loopback_url
+from peer.embedded_tracker.node import tracker_loopback_url
 from peer.errors import translated_errors
 from peer.home.account import signed_in_user, tracker_client
 from trimaran.errors import DeniedError, usage_error
-from trimaran.home import has_tracker, tracker_folder
+from trimaran.home import has_tracker, recorded_data_folder, tracker_folder
 from trimaran.key_directories import make_key_directory
 from trimaran.settings import HomeOptions
 from trimaran.system.durable_files import write_durably

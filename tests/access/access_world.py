@@ -23,7 +23,6 @@ from cluster.client.client import TrackerClient
 from cluster.client.errors import ApiProblem
 from cluster.node.config import load_config
 from cluster.node.node import open_node
-from peer.embedded_tracker.node import record_data_folder
 from peer.home.saved_login import load_login
 from peer.settings import PeerSettings, PublicLinkAddress
 from state_machine import commands as c
@@ -35,6 +34,7 @@ from testkit.peers.piece_requester import Member
 from testkit.peers.processes import PASSWORD
 from testkit.trackers.processes import Trackers
 from testkit.waiting import until
+from trimaran.home import record_data_folder
 
 GROUP, FILE = "boats", "hull.bin"
 WAIT_SECONDS = 30.0

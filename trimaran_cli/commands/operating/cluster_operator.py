@@ -12,13 +12,12 @@ from typing import Annotated
 from cyclopts import App, Parameter
 
 from cluster.api.types import OperatorView
-from peer.embedded_tracker.node import record_data_folder
 from peer.embedded_tracker.operator import issue_operator_certificate
 from state_machine.schema.timestamps import rfc3339
 from trimaran.errors import usage_error
 from trimaran.formatting import format_time
 from trimaran.hints import command_line
-from trimaran.home import expand_path, has_tracker, tracker_folder
+from trimaran.home import expand_path, has_tracker, record_data_folder, tracker_folder
 from trimaran_cli.commands.common.arguments import DataDir, OperatorFolder, Yes
 from trimaran_cli.commands.common.prompts import confirm
 from trimaran_cli.common_options import DEFAULTS, CommonOptions, login_name

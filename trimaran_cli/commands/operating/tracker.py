@@ -22,10 +22,9 @@ from cluster.node.init import init_first, init_join
 from cluster.node.local_cluster import LocalCluster, prepare
 from cluster.node.node import run_node
 from cluster.node.process import RunningNode
-from peer.embedded_tracker.node import record_data_folder, recorded_data_folder
 from trimaran.errors import ConflictError, UnavailableError, usage_error
 from trimaran.hints import command_line, option_words, shell_line
-from trimaran.home import expand_path, lock_holder
+from trimaran.home import expand_path, lock_holder, record_data_folder, recorded_data_folder
 from trimaran.system.features import require_feature
 from trimaran_cli.commands.common.arguments import DataDir, HostPort, NodeHttp, NodeRaft
 from trimaran_cli.common_options import DEFAULTS, CommonOptions

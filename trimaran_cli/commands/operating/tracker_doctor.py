@@ -23,7 +23,6 @@ from cluster.node.errors import NodeConflictError, NodeError
 from cluster.node.folder_checks import OPERATOR_DAYS, Finding, Severity, certificate_finding, check_folder
 from cluster.node.recovery.saved_snapshots import find_snapshot
 from cluster.node.recovery.saved_state import SavedState, read_node, read_snapshot, snapshot_summary
-from peer.embedded_tracker.node import recorded_data_folder
 from peer.home.account import tracker_client
 from state_machine.cluster_version import CLUSTER_VERSION_MAX
 from state_machine.limits import DAY_MS
@@ -31,7 +30,7 @@ from state_machine.queries import table_row_counts
 from state_machine.schema.timestamps import rfc3339
 from trimaran.formatting import format_count, format_time
 from trimaran.hints import command_line
-from trimaran.home import expand_path
+from trimaran.home import expand_path, recorded_data_folder
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.operator_access import with_cluster_of
 

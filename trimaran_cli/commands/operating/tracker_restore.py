@@ -15,7 +15,6 @@ from cluster.node.data_folder import DataFolder
 from cluster.node.recovery import new_cluster
 from cluster.node.recovery.saved_snapshots import PASSPHRASE_VARIABLE, find_snapshot
 from cluster.node.recovery.saved_state import SavedState
-from peer.embedded_tracker.node import record_data_folder
 from peer.home.home import last_signed_in_user
 from state_machine.restored_access import list_access, revoke_access
 from state_machine.schema.timestamps import rfc3339
@@ -23,7 +22,7 @@ from trimaran.daemon.connection import ask_to_exit, has_daemon
 from trimaran.errors import ConflictError, usage_error
 from trimaran.formatting import format_time
 from trimaran.hints import command_line
-from trimaran.home import expand_path, has_tracker, saved_ca_path, tracker_folder
+from trimaran.home import expand_path, has_tracker, record_data_folder, saved_ca_path, tracker_folder
 from trimaran.system.durable_files import write_durably
 from trimaran.system.ownership import reject_foreign_owner
 from trimaran.wall_clock import unix_ms
