@@ -30,6 +30,7 @@ from trimaran.formatting import format_time
 from trimaran.hints import command_line
 from trimaran.home import has_tracker, recorded_data_folder, tracker_folder
 from trimaran.system.durable_files import write_durably
+from trimaran.system.other_users import require_access
 
 from .common_options import CommonOptions, login_name
 
@@ -123,6 +124,7 @@ def with_cluster_of(common: CommonOptions, data_dir: Path) -> CommonOptions:
     if common.tracker_urls:
         return common
     for folder in (data_dir, data_dir / "n1"):  # `tracker local` creates a subdirectory for each node.
+        require_access(data_dir, [folder])
         if not (folder / "node.toml").exists():
             continue
         try:
@@ -144,6 +146,7 @@ def _certificate(data_dir: Path) -> tuple[Path, Path]:
     # The output of `cluster operator add` has the files at its top, and a data directory in a subdirectory.
     for folder in (data_dir, data_dir / "operator"):
         certificate, key = folder / "operator.pem", folder / "operator.key"
+        require_access(data_dir, (folder, key))
         if certificate.exists() and key.exists():
             return certificate, key
     raise DeniedError(

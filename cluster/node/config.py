@@ -29,6 +29,7 @@ from cluster.node.errors import ConfigError
 from cluster.raft.settings import RaftSettings
 from cluster.service.settings import ServiceSettings
 from trimaran.network.addresses import join_host_port
+from trimaran.system.other_users import require_access
 
 PREFIX = "TRIMARAN_"
 LOG_LEVELS = ("debug", "info", "warning", "error")
@@ -100,7 +101,7 @@ def load_config(
 ) -> NodeConfig:
     """Load the configuration of an existing data folder. Flags that are None are ignored.
 
-    Variables apply only if they are passed in `environment`. Raises `ConfigError`, and `UsageError` for the format.
+    Variables apply only if they are passed in `environment`. Raises `ConfigError`, and `UsageError` for the format or owner.
     """
     environment = environment or {}
     path = data_dir or environment.get(PREFIX + "DATA_DIR")
@@ -109,6 +110,7 @@ def load_config(
             "the node's data folder is not set: use --data-dir or TRIMARAN_DATA_DIR", field="data_dir"
         )
     folder = DataFolder(Path(path).expanduser().absolute())
+    require_access(folder.path, (folder.path, folder.settings))
     DATA_FORMAT.check(folder.path)
     return _build_config(
         folder, _Sources(flags or {}, environment, _read_toml(folder.settings), folder.settings)

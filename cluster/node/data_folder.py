@@ -50,6 +50,7 @@ from trimaran.hints import command_line
 from trimaran.stored_format import MigrationSteps, StoredFormat
 from trimaran.structs import FrozenStruct
 from trimaran.system.durable_files import write_durably
+from trimaran.system.other_users import require_access
 
 
 class DataFolder:
@@ -86,6 +87,16 @@ class DataFolder:
         self.operator = path / "operator" / "operator.pem"
         self.operator_key = path / "operator" / "operator.key"
 
+    def require_access(self) -> None:
+        """Raise `UsageError` if this user cannot use a file that the node needs, because of the file's owner.
+
+        The error of the code that reads the file would suggest that the data is lost or damaged.
+        """
+        require_access(self.path, (self.path, self.cluster, self.settings, self.ca))
+        for directory in (self.key.parent, self.path / "signing"):
+            require_access(self.path, _with_entries(directory))
+        require_access(self.path, (self.lock, *_with_entries(self.raft)), writes=True)
+
     def member_urls(self) -> list[str]:
         """Return the URLs of the cluster's nodes as last saved, or an empty list. Raises OSError."""
         return self.trackers.read_text(encoding="utf-8").split() if self.trackers.exists() else []
@@ -114,6 +125,14 @@ class DataFolder:
             return self.external_url_file.read_text(encoding="utf-8")
         except FileNotFoundError:
             return None
+
+
+def _with_entries(directory: Path) -> list[Path]:
+    """Return a directory, followed by its entries if it can be listed."""
+    try:
+        return [directory, *directory.iterdir()]
+    except OSError:
+        return [directory]
 
 
 class _FormatHeader(msgspec.Struct):
@@ -165,15 +184,15 @@ class ClusterIdentity(FrozenStruct):
 
     @classmethod
     def load(cls, folder: DataFolder) -> ClusterIdentity:
-        """Read `cluster.json`. Raises `ConfigError` if the folder is not a data folder, and `UsageError` for its format."""
+        """Read `cluster.json`. Raises `ConfigError` if the folder is not a data folder, and `UsageError` for its format or owner."""
+        folder.require_access()
         DATA_FORMAT.check(folder.path)
         try:
             return msgspec.json.decode(folder.cluster.read_bytes(), type=cls)
-        except OSError as error:
-            is_lost = isinstance(error, FileNotFoundError) and folder.has_run_marker.exists()
+        except (FileNotFoundError, NotADirectoryError) as error:
             advice = (
                 "restore that file from a backup, or replace the node"
-                if is_lost
+                if folder.has_run_marker.exists()
                 else f"to add this node to a cluster, run `{command_line('tracker init', join='INVITE', data_dir=folder.path)}`. "
                 f"If it has lost its data, first run `{command_line('cluster remove', 'NODE')}` on another node. "
                 "Omit --join only to create a new, empty cluster"
@@ -182,6 +201,8 @@ class ClusterIdentity(FrozenStruct):
                 f"{folder.path} is not a node's data folder ({folder.cluster.name}: {error.strerror}); {advice}",
                 field="data_dir",
             ) from error
+        except OSError as error:
+            raise ConfigError(f"cannot read {folder.cluster}: {error.strerror}", field="data_dir") from error
         except msgspec.DecodeError as error:
             raise ConfigError(f"{folder.cluster} is damaged: {error}", field="data_dir") from error
 

@@ -26,6 +26,7 @@ from trimaran.formatting import format_count, format_size, format_time
 from trimaran.hints import command_line, shell_line
 from trimaran.system.durable_files import sync_data
 from trimaran.system.files import is_readable_by_others
+from trimaran.system.other_users import require_access
 
 _LOG_BYTES: Final = 64 << 20  # The least space that is assumed for the Raft log.
 _SYNCS: Final = 5  # The number of fsync samples.
@@ -58,7 +59,11 @@ class Finding:
 
 
 def check_folder(folder: DataFolder, now: datetime) -> Iterator[Finding]:
-    """Run all checks and yield their findings. Blocks for several fsyncs."""
+    """Run all checks and yield their findings. Blocks for several fsyncs. Raises `UsageError` for a wrong owner."""
+    # A node starts without these files, so `DataFolder.require_access` leaves them out.
+    require_access(
+        folder.path, (folder.ca_key.parent, folder.ca_key, folder.operator.parent, folder.operator_key)
+    )
     yield from _check_certificates(folder, now)
     yield _check_keys(folder)
     yield _check_free_space(folder)

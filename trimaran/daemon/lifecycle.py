@@ -21,6 +21,7 @@ from trimaran.home import (
     RESUME,
     is_started,
     lock_holder,
+    reject_daemon_of_root,
 )
 from trimaran.key_directories import make_key_directory
 from trimaran.protocol import Failure, Result
@@ -49,6 +50,7 @@ def start_daemon(
     home = options.home_folder
     # Only a daemon opens the home's data, so a client can use the running daemon of a later release, whatever the format.
     if lock_holder(home) is None:
+        reject_daemon_of_root(home)
         HOME_FORMAT.check(home)
     with _noted_if_slow("Waiting for the daemon to start...", on_wait), _starting(home) as log:
         if lock_holder(home) is not None:

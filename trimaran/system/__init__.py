@@ -9,6 +9,7 @@
 | `durable_files` | Flushing to disk, and replacing a small file atomically. |
 | `locks` | Advisory locks on whole files, and lock files that name their holder. |
 | `ownership` | Whether another local user may have planted a file. |
+| `other_users` | Keeping the owner of another user's directory in a command that runs as root. |
 | `processes`, `child_processes`, `piped_child` | Finding, stopping and replacing processes; starting them. |
 | `shell` | Wildcards and quotes in a typed path. |
 | `features` | The features that a system lacks altogether. |

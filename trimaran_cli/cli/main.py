@@ -34,10 +34,9 @@ from trimaran_cli.signals import treat_signals_as_ctrl_c
 
 from .arguments import command_first, expand_stdio_dashes, menu_environment, selected_home
 from .command_tree import COMMAND_GROUPS, build_app, overview
+from .tracker_owners import FOLDERS_WITH_KEYS, keeping_tracker_owners
 from .usage_errors import parser_error
 
-# Parameters that name a directory with private keys, whose ownership must be checked.
-_FOLDERS_WITH_KEYS = ("data_dir", "operator")
 # Commands that never log in with an access key from the environment.
 _WITHOUT_ACCOUNT = (
     "cache",
@@ -117,7 +116,7 @@ def _run(arguments: list[str]) -> int:
     common = None
     if "common" in bound.signature.parameters:
         common = bound.arguments["common"] = bound.arguments.get("common", DEFAULTS).resolved()
-    for folder in filter(None, map(bound.arguments.get, _FOLDERS_WITH_KEYS)):
+    for folder in filter(None, map(bound.arguments.get, FOLDERS_WITH_KEYS)):
         reject_foreign_owner(Path(folder))  # Another user may have created it in a place such as /tmp.
     treat_signals_as_ctrl_c()
     if common is not None:
@@ -135,13 +134,15 @@ def _run(arguments: list[str]) -> int:
             return _run(arguments)  # Parse again, because logging in has saved the cluster's settings.
     # `--install-completion` receives the parser itself, in its parameter `program`.
     injected = {"program": app} if "program" in unparsed else {}
-    result = function(*bound.args, **bound.kwargs, **injected)
-    if inspect.iscoroutine(result):
-        from peer.daemon.log import log_to_home  # noqa: PLC0415
-        from trimaran.network import event_loop  # noqa: PLC0415
+    home = common.home_folder if common is not None else selected_home(words)
+    with keeping_tracker_owners(words[0], bound.arguments, home):
+        result = function(*bound.args, **bound.kwargs, **injected)
+        if inspect.iscoroutine(result):
+            from peer.daemon.log import log_to_home  # noqa: PLC0415
+            from trimaran.network import event_loop  # noqa: PLC0415
 
-        log_to_home(common.home_folder if common is not None else selected_home(words))
-        result = event_loop.run(result)  # Ctrl-C cancels the command, so that it can clean up.
+            log_to_home(home)
+            result = event_loop.run(result)  # Ctrl-C cancels the command, so that it can clean up.
     return int(result) if isinstance(result, int) else 0
 
 

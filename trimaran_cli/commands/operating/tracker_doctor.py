@@ -64,6 +64,8 @@ async def doctor(
         path: A node's data directory (by default the one created on this device), a snapshot, or a directory of snapshots.
     """
     target = expand_path(path) if path else recorded_data_folder(common.home_folder)
+    if target is not None:
+        DataFolder(target).require_access()
     if path and target is not None and not DataFolder(target).settings.exists():
         findings, saved = _check_snapshot(find_snapshot(target))
     else:

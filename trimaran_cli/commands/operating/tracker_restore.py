@@ -86,6 +86,7 @@ async def restore(
     for given in filter(None, (source, ca_key)):
         reject_foreign_owner(Path(given))
     is_home_tracker = target.resolve() == tracker_folder(home).resolve()
+    DataFolder(path).require_access()
     flags = given_flags(http=http, raft=raft)
     if is_home_tracker:
         await asyncio.to_thread(ask_to_exit, home, if_idle=True)  # The daemon's process may be lingering.

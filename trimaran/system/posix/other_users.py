@@ -1,0 +1,109 @@
+"""Keeps root from leaving its own files in another user's directory, and explains the error if it has."""
+
+from __future__ import annotations
+
+import os
+import pwd
+import shlex
+import stat
+import sys
+import time
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Final
+
+assert sys.platform != "win32"
+
+from trimaran.errors import UsageError, usage_error
+from trimaran.system.posix.ownership import is_owned_by_user, reject_planted_path
+
+_TIMESTAMP_SECONDS: Final = 2.0  # The time that a file system records may lag behind the clock by this much.
+
+
+def foreign_owner(path: Path) -> str | None:
+    """If this process runs as root, return the name of the other user to whom a path belongs. Never raises.
+
+    A path that does not exist yet belongs to the owner of its nearest directory. A directory that a user has planted
+    in a place such as /tmp does not count, because that user must not get what root writes there.
+    """
+    if os.geteuid() != 0:
+        return None
+    try:
+        reject_planted_path(path)
+        existing = _nearest_existing(path)
+        status = existing.stat()
+    except (OSError, UsageError):
+        return None
+    if is_owned_by_user(status, existing if existing.is_dir() else existing.parent):
+        return None
+    return _user_name(status.st_uid)
+
+
+@contextmanager
+def keeping_owner(path: Path) -> Iterator[None]:
+    """Give the files that root writes at or below a path during the block to the path's `foreign_owner`, if any.
+
+    The files change their owner when the block ends. Root's earlier files stay as they are.
+    """
+    if foreign_owner(path) is None:
+        yield
+        return
+    existing = _nearest_existing(path)
+    owner, since = existing.stat(), time.time() - _TIMESTAMP_SECONDS
+    # The block may create the directories above the path too.
+    outermost = next((new for new in (path, *path.parents) if new.parent == existing), path).resolve()
+    try:
+        yield
+    finally:
+        _change_owner(outermost, None, owner, since)
+        with suppress(OSError):  # The block may have failed before it created the path.
+            for _, directories, files, descriptor in os.fwalk(outermost):
+                for name in (*directories, *files):
+                    _change_owner(Path(name), descriptor, owner, since)
+
+
+def _change_owner(entry: Path, directory: int | None, owner: os.stat_result, since: float) -> None:
+    """Give an entry to the user and group of `owner`, if root has changed it after the Unix time `since`."""
+    with suppress(OSError):  # The entry is gone or is a link, or this container may not change owners.
+        # The other user can replace the entry at any time, so it is examined and changed through one descriptor.
+        descriptor = os.open(entry, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK, dir_fd=directory)
+        try:
+            status = os.fstat(descriptor)
+            # A hard link could be another name of any file of root.
+            is_plain_file = stat.S_ISREG(status.st_mode) and status.st_nlink == 1
+            is_new = status.st_uid == 0 and status.st_ctime >= since
+            if is_new and (is_plain_file or stat.S_ISDIR(status.st_mode)):
+                os.fchown(descriptor, owner.st_uid, owner.st_gid)
+        finally:
+            os.close(descriptor)
+
+
+def require_access(folder: Path, paths: Iterable[Path], *, writes: bool = False) -> None:
+    """Raise UsageError if this user cannot use one of a folder's paths, because it belongs to another user.
+
+    Any other problem, such as a missing file, is left to the code that uses the path.
+    """
+    mode, user_id = os.R_OK | os.W_OK if writes else os.R_OK, os.geteuid()
+    for path in paths:
+        with suppress(OSError):
+            owner_id = path.stat().st_uid
+            if owner_id != user_id and not os.access(path, mode, effective_ids=True):
+                user = _user_name(user_id)
+                raise usage_error(
+                    f"{path} belongs to {_user_name(owner_id)}, so the user {user} cannot use it. Nothing was changed.",
+                    f"Run this as the user for whom {folder} is meant. If that is {user}, "
+                    f"run as root: {shlex.join(['chown', '-R', user, str(folder)])}",
+                    code="wrong-owner",
+                )
+
+
+def _nearest_existing(path: Path) -> Path:
+    return next(candidate for candidate in (path, *path.parents) if os.path.exists(candidate))
+
+
+def _user_name(user_id: int) -> str:
+    try:
+        return pwd.getpwuid(user_id).pw_name
+    except KeyError:  # The user of a container often has no name.
+        return str(user_id)
