@@ -65,3 +65,12 @@ def test_the_welcome_link_does_not_log_in_after_another_set_up(person: Callable[
             urllib.request.Request(f"{site}api/begin", body, {"Authorization": f"Bearer {code}"})
         )
     assert b"already set up" in raised.value.read()
+
+
+def test_the_launcher_starts_the_tracker_after_stop(person: Callable[[str], Person]) -> None:
+    gus = person("gus")
+    gus.answer("start", "--name", "gus", "--base-port", str(free_base_port(1)))
+    gus.answer("stop")
+    gus.answer("ui", "--print")
+    assert gus.answer("status")["trackers"] == {"answering": 1, "all": 1}
+    assert not gus.answer("start")["started"], "the tracker must outlast the browser's tab"
