@@ -209,3 +209,15 @@ def test_the_documented_curl_example_works(ana: Person) -> None:
     variables = {"TRIMARAN_HOME": str(ana.home), "TRACKER": node["address"], "PATH": os.environ["PATH"]}
     done = subprocess.run(["sh", "-c", example], env=variables, capture_output=True, check=True)
     assert json.loads(done.stdout)["user"] == "ana"
+
+
+def test_a_command_that_resumes_sync_after_stop_starts_the_tracker_too(
+    person: Callable[[str], Person], tmp_path: Path
+) -> None:
+    gus = person("gus")
+    gus.answer("start", "--name", "gus", "--base-port", str(free_base_port(1)))
+    gus.answer("group", "create", "crew")
+    gus.answer("sync", "add", "crew/work", str(tmp_path / "work"), "--yes")
+    gus.answer("stop")
+    gus.answer("sync", "resume", "crew/work")
+    assert gus.answer("status")["trackers"] == {"answering": 1, "all": 1}
