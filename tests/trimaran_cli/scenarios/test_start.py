@@ -20,6 +20,7 @@ from cluster.node.config import http_address, load_config
 from testkit.cli_users import Person
 from testkit.network.ports import free_base_port, free_ports
 from testkit.waiting import until
+from trimaran.home import lock_holder
 
 
 def move_to_another_network(tracker: Path) -> None:
@@ -221,3 +222,14 @@ def test_a_command_that_resumes_sync_after_stop_starts_the_tracker_too(
     gus.answer("stop")
     gus.answer("sync", "resume", "crew/work")
     assert gus.answer("status")["trackers"] == {"answering": 1, "all": 1}
+
+
+async def test_start_after_a_crash_says_that_it_has_started_the_daemon(
+    person: Callable[[str], Person],
+) -> None:
+    hal = person("hal")
+    pid = hal.answer("start", "--name", "hal", "--base-port", str(free_base_port(1)))["pid"]
+    os.kill(pid, signal.SIGKILL)
+    await until(lambda: lock_holder(hal.home) is None)
+    assert hal.answer("start")["started"]
+    assert not hal.answer("start")["started"]
