@@ -214,7 +214,7 @@ class StartResult(FrozenStruct):
     pid: int  # The daemon's process id.
     listen: str  # HOST:PORT
     started: bool  # False if the daemon had been started already.
-    has_tracker: bool
+    has_tracker: bool  # Whether the daemon runs a tracker. False while the home's tracker is failing.
     outside_url: str | None  # The tracker's external URL, if the router forwards a port to it.
     is_cluster_new: bool = False  # Whether this call has created the tracker.
     login_file: str | None = None  # The service file that `at_login` installed.

@@ -233,3 +233,14 @@ async def test_start_after_a_crash_says_that_it_has_started_the_daemon(
     await until(lambda: lock_holder(hal.home) is None)
     assert hal.answer("start")["started"]
     assert not hal.answer("start")["started"]
+
+
+async def test_start_does_not_claim_a_tracker_that_has_failed(person: Callable[[str], Person]) -> None:
+    ida = person("ida")
+    assert ida.answer("start", "--name", "ida", "--base-port", str(free_base_port(1)))["has_tracker"]
+    tracker = ida.home / "tracker"
+    (tracker / "cluster.json").write_text("damaged")
+    os.kill(int((tracker / "lock").read_text()), signal.SIGKILL)
+    await until(lambda: lock_holder(tracker) is None)
+    assert not ida.answer("start")["has_tracker"]
+    assert "tracker has stopped" in ida.run("start").stderr
