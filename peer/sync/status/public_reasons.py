@@ -22,6 +22,8 @@ _CONNECTION_FAILURES: Final = (
     "still-fetching",
 )
 NO_SOURCE: Final = "no device that it can reach is sending this version"
+# Other devices recognize this sentence, because a report has no field for a code. It must never change.
+UNSTORABLE: Final = "Windows cannot store some of its names or links"
 _OTHER_PROBLEM: Final = "the status on that device says why"
 _REASONS: Final = dict.fromkeys(_CONNECTION_FAILURES, NO_SOURCE) | {
     "access-lost": "it has no access to the group",
@@ -58,6 +60,7 @@ _REASONS: Final = dict.fromkeys(_CONNECTION_FAILURES, NO_SOURCE) | {
     "too-large": "it exceeds the folder's size limit",
     "unsafe-link": "this version has an unsafe link",
     "unsafe-path": "this version has an unsafe path",
+    "unstorable": UNSTORABLE,
     "unwritable": "a path cannot be written there",
     "upgrade-needed": "it needs a later release of Trimaran",
     "wrong-pieces": "other devices have sent it damaged data",

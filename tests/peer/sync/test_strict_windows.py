@@ -8,6 +8,7 @@ from random import Random
 
 import pytest
 
+from peer.sync.status import public_reasons
 from testkit.files import arrives, names, paths_below, read, write
 from testkit.hostile_names import hostile_names
 from testkit.peers.devices import Device, Devices, fails, fast
@@ -141,3 +142,52 @@ async def test_no_operation_joins_a_received_name_to_a_path(
     await until(lambda: paths_below(ben.settings.home / "history"))
     await fails("not-all-written", ben.call(lambda client: client.get(f"{group}/work", disk / "download")))
     assert_no_trace()
+
+
+async def unstorable_elsewhere(device: Device) -> dict[str, str]:
+    """Return the reasons by name of the paths that a device is asked to change for another member's sake."""
+    (folder,) = await device.call(lambda client: client.sync.list())
+    return {
+        Path(issue.path).name: issue.reason
+        for issue in folder.conflicts
+        if issue.code == "unstorable-elsewhere"
+    }
+
+
+@pytest.mark.parametrize("is_release_1_1", [False, True])
+async def test_the_author_learns_of_a_name_that_a_member_cannot_store(
+    is_release_1_1: bool, devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if is_release_1_1:
+        monkeypatch.delitem(public_reasons._REASONS, "unstorable")
+    ana, ben, cho = [await devices.add(name) for name in ("ana", "ben", "cho")]
+    anas = write(tmp_path / "linux/work", {"Nov: budget/a?.txt": "a", "plan.txt": "plan"})
+    (anas / "link").symlink_to("plan.txt")
+    await ana.sync.add("boats/work", anas)
+    await cho.sync.add("boats/work", tmp_path / "linux/chos")
+    await cho.call(lambda client: client.rollout("boats/work", wait=True, expect=2))
+    assert not await unstorable_elsewhere(ana), "no member has Windows yet"
+    await cho.stop()
+
+    StrictDisk(monkeypatch, write(tmp_path / "windows"))
+    await ben.sync.add("boats/work", bens := tmp_path / "windows/work")
+    reasons = await eventually(lambda: unstorable_elsewhere(ana), bool)
+    assert reasons.keys() == {"Nov: budget", "link"}
+    assert "ben's " in reasons["Nov: budget"] and "does not allow ':'" in reasons["Nov: budget"]
+    await eventually(
+        lambda: ana.call(lambda client: client.status()),
+        lambda status: reasons["link"] in str(status.synced_folders),
+    )
+    assert not await unstorable_elsewhere(ben), "Ben's device names these paths itself"
+    if not is_release_1_1:
+        await eventually(
+            lambda: ana.call(lambda client: client.rollout("boats/work")),
+            lambda rollout: any("Windows cannot store" in device.reason for device in rollout.devices),
+        )
+
+    (anas / "Nov: budget/a?.txt").rename(anas / "Nov: budget/a.txt")
+    (anas / "Nov: budget").rename(anas / "Nov budget")
+    await arrives(bens / "Nov budget/a.txt", "a")
+    await eventually(lambda: unstorable_elsewhere(ana), lambda found: found.keys() == {"link"})
+    (anas / "link").unlink()
+    await eventually(lambda: unstorable_elsewhere(ana), lambda found: not found)
