@@ -60,7 +60,8 @@ async def _listen(runner: web.AppRunner, preferred_ports: Iterable[int]) -> int:
         try:
             listeners = _bind_loopback(port)
         except OSError as error:
-            if error.errno != errno.EADDRINUSE:
+            # Windows denies access to the ports that Hyper-V, WSL 2 or Docker have reserved.
+            if error.errno not in (errno.EADDRINUSE, errno.EACCES):
                 raise
             continue
         for listener in listeners:

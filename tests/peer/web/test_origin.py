@@ -6,6 +6,7 @@ import asyncio
 import errno
 import socket
 from types import SimpleNamespace
+from typing import Any
 from urllib.parse import urlsplit
 
 import aiohttp
@@ -121,3 +122,17 @@ async def test_macos_gets_a_host_name_that_safari_resolves(
     task, address = await welcome_address()
     task.cancel()
     assert str(urlsplit(address).hostname).endswith(suffix)
+
+
+async def test_a_reserved_port_is_skipped(devices: Devices, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Hyper-V and WSL 2 reserve ranges of ports, in which `bind` fails with WSAEACCES."""
+    ana, create_server = await devices.add("ana"), socket.create_server
+    reserved = range(server.PORT_FIRST, server.PORT_FIRST + server.PORTS)
+
+    def create_unless_reserved(address: tuple[str, int], **options: Any) -> socket.socket:
+        if address[1] in reserved:
+            raise OSError(errno.EACCES, "Permission denied")
+        return create_server(address, **options)
+
+    monkeypatch.setattr(socket, "create_server", create_unless_reserved)
+    assert urlsplit(await ana.ui()).port not in reserved
