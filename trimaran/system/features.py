@@ -20,10 +20,16 @@ _ALTERNATIVES: Final[dict[Feature, tuple[str, str]]] = {
     "torrents": ("A BitTorrent download", "Use another BitTorrent client, and then share the result."),
 }
 
+MISSING_FEATURES: frozenset[Feature] = frozenset(_ALTERNATIVES if sys.platform == "win32" else ())
+
+
+def has_feature(feature: Feature) -> bool:
+    return feature not in MISSING_FEATURES
+
 
 def require_feature(feature: Feature) -> None:
     """Raise `UsageError` if this system lacks a feature."""
-    if sys.platform == "win32":
+    if not has_feature(feature):
         subject, alternative = _ALTERNATIVES[feature]
         raise usage_error(
             f"{subject} is not available on Windows. Nothing was changed.",

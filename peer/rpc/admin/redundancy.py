@@ -25,7 +25,7 @@ from trimaran.errors import (
     TrimaranError,
 )
 from trimaran.formatting import format_count, format_names
-from trimaran.hints import command_line
+from trimaran.hints import add_replica_command, command_line
 from trimaran.home import has_tracker
 from trimaran.rpc.replicas import Replicas
 
@@ -349,7 +349,7 @@ def _add_replica_hint(group: str, risk: t.RiskResponse) -> str:
     off = sorted(
         device_name(replica) for replica in risk.replicas if replica.accepted and replica.offline_since
     )
-    adding = command_line("replica add", group)
+    adding = add_replica_command(group)
     if off:
         return f"Start {format_names(off)}, or add one on another device: {adding}"
     if taken:

@@ -19,7 +19,7 @@ from trimaran.errors import (
     UnfinishedError,
 )
 from trimaran.formatting import format_count, format_time
-from trimaran.hints import command_line
+from trimaran.hints import add_replica_command, command_line
 
 WAIT_SECONDS: Final = 0.25  # The initial polling interval.
 WAIT_SECONDS_MAX: Final = 2.0
@@ -33,7 +33,7 @@ async def require_other_replica(host: Host, group: str) -> None:
         raise ConflictError(
             f"{group} has no replica on another device to wait for. Nothing was shared.",
             code="no-replica",
-            hint=f"Omit --wait, or first add a replica on another device: {command_line('replica add', group)}",
+            hint=f"Omit --wait, or first add a replica on another device: {add_replica_command(group)}",
         )
 
 

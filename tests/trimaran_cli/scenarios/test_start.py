@@ -17,7 +17,7 @@ import pytest
 
 from cluster.api.invite_links import parse_invite_link
 from cluster.node.config import http_address, load_config
-from testkit.cli_users import Person
+from testkit.cli_users import Person, install_startup_code
 from testkit.network.ports import free_base_port, free_ports
 from testkit.waiting import until
 from trimaran.home import lock_holder
@@ -244,3 +244,20 @@ async def test_start_does_not_claim_a_tracker_that_has_failed(person: Callable[[
     await until(lambda: lock_holder(tracker) is None)
     assert not ida.answer("start")["has_tracker"]
     assert "tracker has stopped" in ida.run("start").stderr
+
+
+def test_a_system_without_replicas_is_not_advised_to_add_one(
+    ana: Person, person: Callable[[str], Person], tmp_path: Path
+) -> None:
+    ana.answer("group", "create", "office")
+    ana.answer("share", __file__, "--group", "office")
+    win = person("win")
+    win.variables = install_startup_code(
+        tmp_path, "from trimaran.system import features\nfeatures.MISSING_FEATURES = frozenset({'replicas'})"
+    )
+    link = ana.answer("invite", "create", "office")["link"]
+    for words in (("join", link, "--name", "win"), ("replica", "list"), ("replica", "list", "office")):
+        done = win.run(*words)
+        assert done.returncode == 0, done.stderr
+        advice = [line for line in (done.stdout + done.stderr).splitlines() if "replica add" in line]
+        assert all(words[0] == "replica" and "Linux device" in line for line in advice)

@@ -27,7 +27,7 @@ from state_machine.limits import Quota
 from state_machine.schema.timestamps import rfc3339
 from trimaran.errors import ConflictError, Exit, UnavailableError, usage_error
 from trimaran.formatting import format_parameters, format_time
-from trimaran.hints import command_line
+from trimaran.hints import add_replica_command, command_line
 from trimaran.home import has_tracker
 from trimaran.key_directories import make_key_directory
 from trimaran.network.addresses import is_private_url
@@ -482,7 +482,7 @@ def take_over(link: str = "", /, *, base_port: BasePort = 0, common: CommonOptio
         f"This device runs the cluster's only tracker, at {', '.join(result.addresses)}. Run operator commands here.",
         "Members who are online follow now, and the others when they can connect to another member. "
         "Anyone who does not follow, or has an unused invite, needs a new one.",
-        f"A tracker stores no files. To keep them available while all laptops are off: {command_line('replica add', 'GROUP')}",
+        f"A tracker stores no files. To keep them available while all laptops are off: {add_replica_command('GROUP')}",
     ]
     if all(map(is_private_url, result.addresses)):
         lines.append(f"For members in other networks, open its port: {command_line('start', map_port=True)}")
