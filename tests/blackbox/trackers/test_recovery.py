@@ -111,6 +111,9 @@ def test_a_saved_snapshot_becomes_a_new_cluster(nodes: Nodes, tmp_path: Path) ->
     operator = ("--operator", str(nodes.folder("n1")))
     nodes.ok("cluster", "snapshot", str(file), "--with-keys", *operator, **secret)
     assert nodes.ok("tracker", "doctor", str(file))["users"] == 1
+    assert "not tested" in str(nodes.ok("tracker", "doctor", str(file))["checks"])
+    assert "passphrase is correct" in str(nodes.ok("tracker", "doctor", str(file), **secret)["checks"])
+    assert nodes.run("tracker", "doctor", str(file), TRIMARAN_SNAPSHOT_PASSPHRASE="another").code == 2
     nodes.person("ben")  # This user registers after the snapshot, and is lost.
     shutil.copy(nodes.folder("n1") / "tls/node.key", nodes.folder("n1") / "ca/ca.key")
     rejected = nodes.run("cluster", "snapshot", str(file), "--with-keys", *operator, **secret)

@@ -6,6 +6,7 @@ The checks authenticate with the node's own certificate, so they need no operato
 from __future__ import annotations
 
 import asyncio
+import os
 from collections.abc import Iterator
 from datetime import UTC, datetime
 from itertools import compress
@@ -19,10 +20,11 @@ from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
 from cluster.node.config import NodeConfig, host_port, load_config
 from cluster.node.data_folder import ClusterIdentity, DataFolder
-from cluster.node.errors import NodeConflictError, NodeError
+from cluster.node.errors import ConfigError, NodeConflictError, NodeError
 from cluster.node.folder_checks import OPERATOR_DAYS, Finding, Severity, certificate_finding, check_folder
-from cluster.node.recovery.saved_snapshots import find_snapshot
+from cluster.node.recovery.saved_snapshots import PASSPHRASE_VARIABLE, find_snapshot
 from cluster.node.recovery.saved_state import SavedState, read_node, read_snapshot, snapshot_summary
+from cluster.node.recovery.sealed_key import unseal
 from peer.home.account import tracker_client
 from state_machine.cluster_version import CLUSTER_VERSION_MAX
 from state_machine.limits import DAY_MS
@@ -51,7 +53,8 @@ async def doctor(
 
     For a node, it checks the clocks, certificates, keys, addresses, disk, state consistency and last snapshot. Run it on
     the node's machine, as the node's user. If the node is stopped, it also verifies the Raft log and shows how far it
-    goes. Given a directory of snapshots, it verifies the newest one.
+    goes. Given a directory of snapshots, it verifies the newest one. If TRIMARAN_SNAPSHOT_PASSPHRASE is set, it tests
+    that passphrase too.
 
     Each check is fine, soon (it will break soon) or broken. The exit code is that of the worst: 0, 1 or 2.
 
@@ -93,10 +96,29 @@ def _check_snapshot(path: Path) -> tuple[list[Finding], dict[str, object]]:
     saved = f"{path}, saved {format_time(rfc3339(about.created_at_ms))} by node {about.node}, version {about.version}"
     findings = [
         Finding("snapshot", Severity.OK, saved),
-        Finding("CA key", Severity.OK, "included, encrypted" if about.sealed_ca_key else "not included"),
+        _check_sealed_key(about.sealed_ca_key),
         _check_state(state),
     ]
     return findings, snapshot_summary(path, about, state)
+
+
+def _check_sealed_key(sealed_ca_key: str) -> Finding:
+    """Check that `tracker restore` could decrypt a snapshot's CA key with the passphrase in the environment."""
+    if not sealed_ca_key:
+        return Finding("CA key", Severity.OK, "not included")
+    if not (passphrase := os.environ.get(PASSPHRASE_VARIABLE)):
+        found = (
+            f"included, encrypted; the passphrase was not tested, because {PASSPHRASE_VARIABLE} is not set"
+        )
+        return Finding("CA key", Severity.OK, found)
+    try:
+        unseal(sealed_ca_key, passphrase)
+    except ConfigError:
+        advice = "Use the passphrase with which the snapshot was saved, or save a new snapshot."
+        return Finding(
+            "CA key", Severity.BROKEN, f"the passphrase in {PASSPHRASE_VARIABLE} does not decrypt it", advice
+        )
+    return Finding("CA key", Severity.OK, "included, encrypted; the passphrase is correct")
 
 
 async def _check_node(common: CommonOptions, config: NodeConfig) -> tuple[list[Finding], dict[str, object]]:
