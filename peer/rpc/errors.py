@@ -22,7 +22,11 @@ from cluster.node.errors import (
     StorageError,
 )
 from cluster.service.authority import AuthorityError
-from peer.errors import as_sentence, translate_system_error, translate_tracker_error
+from peer.errors import (
+    as_sentence,
+    system_error,
+    translate_tracker_error,
+)
 from trimaran.errors import (
     ConflictError,
     DeniedError,
@@ -54,8 +58,10 @@ def user_error(error: BaseException, home: Path) -> TrimaranError:
         return not_utf8_error(error)
     if (node_error := _tracker_node_error(error)) is not None:
         return node_error
-    if isinstance(error, OSError) and (known := translate_system_error(error)) is not None:
-        return known
+    if (
+        isinstance(error, OSError) and error.args
+    ):  # A bare `TimeoutError` says nothing, so it needs a crash log.
+        return system_error(error)
     return _crashed(error, home)
 
 

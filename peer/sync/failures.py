@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from peer.errors import is_transient, translate_system_error
+from peer.errors import describe_system_error, is_transient, translate_system_error
 from peer.sync.planning.situation import Status
 from peer.sync.planning.statuses import REMOVED
 from trimaran.errors import TrimaranError, UnfinishedError
@@ -12,7 +12,7 @@ from trimaran.reports import SyncState
 def as_trimaran_error(cause: TrimaranError | OSError) -> TrimaranError:
     if isinstance(cause, TrimaranError):
         return cause
-    message = f"disk error: {cause.strerror}"
+    message = f"disk error: {describe_system_error(cause)}"
     return translate_system_error(cause) or UnfinishedError(message, code="disk-trouble")
 
 

@@ -30,7 +30,7 @@ from typing import Any, Final
 import libtorrent
 import msgspec
 
-from peer.errors import translate_system_error
+from peer.errors import system_error
 from peer.paths import staging_name
 from peer.storage.unsafe_paths import reject_homes, reject_unsafe_target
 from peer.torrent.messages import Complete, Crashed, Download, Failed, Response, Running
@@ -292,7 +292,7 @@ def _conflict(target: Path) -> TrimaranError:
 
 
 def _failure(error: Exception) -> Failed | Crashed:
-    known = translate_system_error(error) if isinstance(error, OSError) else error
+    known = system_error(error) if isinstance(error, OSError) else error
     if isinstance(known, TrimaranError):
         return Failed(error=ErrorDocument.from_error(known), exit_code=known.exit_code)
     return Crashed(traceback="".join(traceback.format_exception(error)))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 from pathlib import Path
 
 import orjson
@@ -119,3 +120,35 @@ def test_error_message_fits_the_command(
 ) -> None:
     assert front.dispatch([*words, "--home", str(tmp_path)]) == Exit.USAGE
     assert said in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    "number",
+    [
+        errno.ENOENT,
+        errno.ENOSPC,
+        errno.EACCES,
+        errno.EFBIG,
+        errno.EMFILE,
+        errno.EIO,
+        errno.ELOOP,
+        errno.EISDIR,
+    ],
+)
+@pytest.mark.parametrize("paths", [(), ("/a/source",), ("/a/source", None, "/a/target")])
+def test_an_error_of_the_system_names_its_paths_or_quotes_the_system(
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+    number: int,
+    paths: tuple[str | None, ...],
+) -> None:
+    def failing(_argv: list[str]) -> int:
+        raise OSError(number, "What the system said", *paths)
+
+    monkeypatch.setattr(front, "_run", failing)
+    front.dispatch(["transfer", "list", "--json", "--home", str(tmp_path)])
+    error = orjson.loads(capsys.readouterr().err)["error"]
+    assert error["code"] != "unexpected"
+    for expected in filter(None, paths or ["What the system said"]):
+        assert expected in error["message"]
