@@ -85,6 +85,12 @@ def test_usage_errors_have_exit_code_2_and_two_lines_or_one_document(
             for path in ("/srv/crew", "~/Crew", "./crew", "../crew", ".", "Trimaran/crew/campaign")
         ),
         (("kick", "ben"), 'Unknown command "kick". Did you mean "member remove"?', "See: trimaran --help"),
+        (("quit",), 'Unknown command "quit". Did you mean "stop"?', "See: trimaran --help"),
+        (
+            ("sync", "resolve"),
+            'Unknown command "sync resolve". Did you mean "sync list"?',
+            "See: trimaran sync --help",
+        ),
         (("grup",), 'Unknown command "grup". Did you mean "group"?', "See: trimaran --help"),
         (("zzz",), 'Unknown command "zzz".', "See: trimaran --help"),
         (("group", "creat"), 'Unknown command "creat". Did you mean "create"?', "See: trimaran group --help"),
