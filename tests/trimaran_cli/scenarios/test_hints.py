@@ -173,3 +173,8 @@ def test_a_new_member_is_led_to_the_folder_that_the_group_edits(
     output_of(ana, "rm", "studio/site", "--yes")
     wait_until(lambda: "was deleted" in output_of(ana, "transfer", "list"), 60, "the deletion")
     assert "was deleted" not in output_of(ana, "status")
+
+
+@pytest.mark.parametrize("command", ["remove", "accept"])
+def test_a_user_without_a_group_is_answered_with_the_whole_command(ana: Person, command: str) -> None:
+    assert f"trimaran member {command} GROUP gus" in output_of(ana, "member", command, "gus", exit_code=2)
