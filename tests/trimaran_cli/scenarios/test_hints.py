@@ -178,3 +178,12 @@ def test_a_new_member_is_led_to_the_folder_that_the_group_edits(
 @pytest.mark.parametrize("command", ["remove", "accept"])
 def test_a_user_without_a_group_is_answered_with_the_whole_command(ana: Person, command: str) -> None:
     assert f"trimaran member {command} GROUP gus" in output_of(ana, "member", command, "gus", exit_code=2)
+
+
+def test_a_mistyped_folder_says_that_it_waits_and_how_to_undo_that(ana: Person, tmp_path: Path) -> None:
+    output_of(ana, "group", "create", "agency")
+    output_of(ana, "sync", "add", "agency/campaign", str(write(tmp_path / "campaign", brief="1")))
+    output = output_of(ana, "sync", "add", "agency/campain", str(tmp_path / "mistyped"))
+    assert "waits" in output
+    paste(ana, output, after="To undo this: ")
+    assert "campain" not in output_of(ana, "sync", "list")
