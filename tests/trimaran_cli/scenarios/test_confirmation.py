@@ -101,3 +101,9 @@ def test_leaving_names_the_new_owner_and_removes_the_transfers(
     assert "was deleted" in ben.run("group", "leave", "rowers").stdout
     assert ben.answer("transfer", "list") == []
     assert note.read_text() == copy.read_text() == "hello"
+
+
+def test_sync_add_finds_that_the_group_is_missing_before_it_asks(ana: Person, tmp_path: Path) -> None:
+    (tmp_path / "note").write_text("hello")
+    said = ana.on_terminal("sync", "add", "nowhere/notes", str(tmp_path), typed="n\n")
+    assert "[y/N]" not in said and "nowhere" in said
