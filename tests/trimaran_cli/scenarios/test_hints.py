@@ -187,3 +187,11 @@ def test_a_mistyped_folder_says_that_it_waits_and_how_to_undo_that(ana: Person, 
     assert "waits" in output
     paste(ana, output, after="To undo this: ")
     assert "campain" not in output_of(ana, "sync", "list")
+
+
+def test_log_of_a_local_path_gives_the_command_for_its_shared_name(ana: Person) -> None:
+    output_of(ana, "group", "create", "writers")
+    folder = write(ana.home.parent / "drafts", {"brief.txt": "1"})
+    output_of(ana, "sync", "add", "writers/texts", str(folder))
+    for path in ("drafts", "drafts/brief.txt", str(folder / "brief.txt")):
+        assert "VERSION" in paste(ana, ana.run("log", path).stderr)

@@ -1,11 +1,13 @@
 from __future__ import annotations
 
+import os
+from pathlib import Path
 from typing import Annotated
 
 from cyclopts import Parameter
 
 from trimaran.client import Client
-from trimaran.errors import NotFoundError, usage_error
+from trimaran.errors import DeniedError, NotFoundError, UsageError, usage_error
 from trimaran.formatting import format_names, format_size, format_time
 from trimaran.hints import command_line
 from trimaran.reports import Difference, Done
@@ -42,7 +44,12 @@ def log(shared: SharedPath, /, *, common: CommonOptions = DEFAULTS) -> None:
     Args:
         shared: A share, or GROUP/NAME/PATH for one file or directory in it.
     """
-    history = common.client.log(shared)
+    try:
+        history = common.client.log(shared)
+    except (UsageError, NotFoundError, DeniedError) as error:
+        if name := _shared_name_of(common.client, Path(shared)):
+            error.hint = f"For the synced file at this path: {command_line('log', name)}"
+        raise
     rows = [
         (
             change.version,
@@ -60,6 +67,18 @@ def log(shared: SharedPath, /, *, common: CommonOptions = DEFAULTS) -> None:
         history.changes, columns, rows, empty=f"{shared} has no versions. Check the spelling of the path."
     )
     common.output.note(*history.warnings)
+
+
+def _shared_name_of(client: Client, path: Path) -> str | None:
+    """Return the GROUP/NAME/PATH of an existing local path, or None if it is in no synced folder."""
+    if not os.path.exists(path):
+        return None
+    path = path.resolve()
+    innermost_first = sorted(client.sync.list(), key=lambda folder: len(folder.folder), reverse=True)
+    for folder in innermost_first:
+        if path.is_relative_to(folder.folder):
+            return Path(folder.group, folder.name, path.relative_to(folder.folder)).as_posix()
+    return None
 
 
 def diff(
