@@ -195,3 +195,12 @@ def test_log_of_a_local_path_gives_the_command_for_its_shared_name(ana: Person) 
     output_of(ana, "sync", "add", "writers/texts", str(folder))
     for path in ("drafts", "drafts/brief.txt", str(folder / "brief.txt")):
         assert "VERSION" in paste(ana, ana.run("log", path).stderr)
+
+
+def test_register_says_that_the_invite_option_takes_no_file(
+    person: Callable[[str], Person], tmp_path: Path
+) -> None:
+    (file := tmp_path / "account.invite").write_text("secret")
+    assert "not the name of a file" in output_of(
+        person("dan"), "register", "dan", "--invite", str(file), exit_code=2
+    )

@@ -1,5 +1,6 @@
 from __future__ import annotations
 
+import os
 from contextlib import suppress
 from typing import Annotated
 
@@ -36,6 +37,11 @@ def register(
         invite: The invite, if the cluster requires one. Other users of this device can see a command line.
     """
     out = common.output
+    if os.path.isfile(invite):  # noqa: PTH113 - `Path.is_file` raises for a long invite
+        raise usage_error(
+            "--invite takes the invite itself, not the name of a file. Nothing was done.",
+            f"Pass the text in {invite} instead.",
+        )
     peer_settings(common)  # Fail before the password prompt if no tracker is configured.
     password = new_password(password_stdin, "TRIMARAN_PASSWORD", "Password: ")
     report = common.client.account.register(user, password, invite=invite, on_note=out.note)
