@@ -18,12 +18,17 @@ from cluster.api.invite_links import InviteLink, ca_pin_from_pem
 from cluster.client.diagnosis import check_tracker, describe_failure
 from cluster.client.errors import Unavailable
 from cluster.client.http_exchange import exact_timeout
+from trimaran.network.addresses import is_loopback_url, is_private_url
 from trimaran.network.lifo_connector import LifoConnector, tracker_dialer
 from trimaran.tasks import cancel_and_wait
 
 RESPONSE_BYTES_MAX = 64 << 10
 SECONDS_MAX = 10.0
 DIAGNOSIS_SECONDS = 2.0
+_LOCAL_INVITE_HINT = (
+    "This invite works only in the tracker's own network, while the tracker is on. If you are elsewhere, ask its "
+    'sender to turn on "Allow connections from other networks" on the tracker\'s device, and to send a new invite.'
+)
 
 
 class WrongClusterError(Exception):
@@ -67,6 +72,8 @@ async def fetch_ca(link: InviteLink) -> bytes:
     except (aiohttp.ClientSSLError, aiohttp.ServerDisconnectedError, aiohttp.ClientResponseError) as error:
         raise WrongClusterError from error
     except (aiohttp.ClientError, TimeoutError, OSError) as error:
+        if _is_for_one_network(link):
+            raise Unavailable(f"{link.tracker} does not answer", hint=_LOCAL_INVITE_HINT) from error
         check = await check_tracker(link.tracker, None, DIAGNOSIS_SECONDS)
         cause = "Try again." if check.is_reachable else describe_failure(check)
         raise Unavailable(
@@ -80,3 +87,10 @@ async def fetch_ca(link: InviteLink) -> bytes:
             # The pin covers only the first certificate, so any others are dropped.
             return certificate_to_pem(parse_certificate(pem)).encode()
     raise WrongClusterError
+
+
+def _is_for_one_network(link: InviteLink) -> bool:
+    """Return whether a person's invite has only addresses of a local network. Servers use the other types."""
+    urls = (link.tracker, *link.other_trackers)
+    is_private = all(map(is_private_url, urls)) and not is_loopback_url(link.tracker)
+    return is_private and link.type in ("group", "device")
