@@ -9,12 +9,13 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable
 from typing import Final
+from urllib.parse import urlsplit
 
 from cluster.api.invite_links import ADDRESSES_MAX, InviteLink, LinkType, ca_pin_from_pem, new_secret
 from cluster.api.types import StatusResponse
 from cluster.client.client import TrackerClient
 from trimaran.hints import command_line
-from trimaran.network.addresses import is_local_url, is_loopback_url, is_private_url
+from trimaran.network.addresses import is_local_url, is_loopback_url, is_private_url, join_host_port
 
 RESPONSE_SECONDS_MAX: Final = 3.0
 
@@ -42,6 +43,11 @@ async def new_invite_link(trackers: TrackerClient, link_type: LinkType, subject:
     """
     first, *others = await addresses_for_link(trackers)
     status = await _current_status(trackers)
+    if not status.addresses:
+        # The name of a load balancer may be the only one that works outside, as for Kubernetes. It has no port of its
+        # own, so the node's is assumed.
+        port = urlsplit(first).port or 443
+        others += [f"https://{join_host_port(name, port)}" for name in status.names]
     # Any node may be down when the link is used, so it names all of them. Addresses that change are worth
     # adding only to a key, which is used for months.
     if link_type == "key" or not status.addresses:

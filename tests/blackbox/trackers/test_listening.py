@@ -1,4 +1,4 @@
-"""A node listens for IPv4 and IPv6 at once."""
+"""A node listens for IPv4 and IPv6 at once, and under its additional names."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 from rig import Process, run, wait_for
 
+from cluster.api.invite_links import parse_invite_link
 from testkit.network.ports import free_ports
 
 
@@ -42,5 +43,22 @@ def test_a_node_serves_ipv4_and_ipv6(tmp_path: Path) -> None:
                 ),
                 f"an answer over {host}",
             )
+    finally:
+        assert node.stop() == 0
+
+
+def test_an_invite_has_the_name_of_the_load_balancer(tmp_path: Path) -> None:
+    http, raft = free_ports(2)
+    folder, home = str(tmp_path / "n1"), {"TRIMARAN_HOME": str(tmp_path / "home")}
+    addresses = ("--http", f"127.0.0.1:{http}", "--raft", f"127.0.0.1:{raft}")
+    assert (
+        run("tracker", "init", "--node-id", "n1", "--data-dir", folder, *addresses, environment=home).code
+        == 0
+    )
+    node = Process(["tracker", "run", "--data-dir", folder], {"TRIMARAN_NAME": "trackers.example"})
+    try:
+        wait_for(lambda: run("cluster", "operator", "list", environment=home).code == 0, "the node's start")
+        link = parse_invite_link(run("invite", "create", "--tracker", environment=home).json["link"])
+        assert f"https://trackers.example:{http}" in link.other_trackers
     finally:
         assert node.stop() == 0
