@@ -14,6 +14,7 @@ from testkit.hostile_names import hostile_names
 from testkit.peers.devices import Device, Devices, fails, fast
 from testkit.strict_windows import CLOUD_FILE_UNAVAILABLE, SHARING_VIOLATION, VIRUS_INFECTED, StrictDisk
 from testkit.waiting import eventually, until
+from trimaran.system import file_systems
 from trimaran.system.windows import rules
 
 
@@ -191,3 +192,12 @@ async def test_the_author_learns_of_a_name_that_a_member_cannot_store(
     await eventually(lambda: unstorable_elsewhere(ana), lambda found: found.keys() == {"link"})
     (anas / "link").unlink()
     await eventually(lambda: unstorable_elsewhere(ana), lambda found: not found)
+
+
+async def test_the_hint_for_a_folder_in_onedrive_says_which_folders_are_in_it(
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ana = await devices.add("ana")
+    monkeypatch.setattr(file_systems, "sync_problem", lambda folder: "OneDrive manages it")
+    error = await fails("folder-unusable", ana.sync.add("boats/work", write(tmp_path / "work", plan="plan")))
+    assert "Documents" in error.hint
