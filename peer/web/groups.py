@@ -3,6 +3,7 @@
     group/GROUP       The group with its `members` and, for admins, its join `requests` and pending `approvals`.
                       Writers also get its settings. `changes` counts the events that concern no file, `newest` is the
                       latest version as NAME@N, and `is_key` is true if an access key is logged in.
+                      `can_replicate` is false if this system cannot store a replica.
     file/GROUP/NAME   A file as `client.files.shares` returns it, with `may_replace`, `may_manage` and `is_two_way`.
     trackers          The nodes and whether they have a quorum, or `error` while none is reachable.
     rollback          The `warning` after the trackers have gone back in time, or None.
@@ -41,6 +42,7 @@ from state_machine.schema.names import is_key_user
 from trimaran.errors import DeniedError, ErrorDocument, NotFoundError, TrimaranError
 from trimaran.network.backoff import backoff_seconds
 from trimaran.reports import Change, SharedFile, Trackers
+from trimaran.system.features import has_feature
 from trimaran.tasks import AsyncCallback, wait_for_event
 
 STATUS_SECONDS: Final = 2.0  # The polling interval for the cluster status, short enough to follow a failover.
@@ -195,7 +197,9 @@ class GroupDocuments:
         self, name: str, group: dict[str, Any], user: str, listed: Iterable[t.FileView | SharedFile]
     ) -> None:
         describe = self._describers[name] = with_permissions(user, group["role"], group.get("editors"))
-        self._store.put(f"group/{name}", group | {"is_key": is_key_user(user)})
+        self._store.put(
+            f"group/{name}", group | {"is_key": is_key_user(user), "can_replicate": has_feature("replicas")}
+        )
         self._store.replace_all(f"file/{name}/", {file.name: describe(file) for file in listed})
 
     async def _read_file(self, shared: str) -> None:

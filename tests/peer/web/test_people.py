@@ -24,6 +24,7 @@ from testkit.trackers.in_memory import unreachable
 from testkit.waiting import until
 from trimaran import reports as r
 from trimaran.reports import Change
+from trimaran.system import features
 from trimaran.tasks import cancel_and_wait
 
 
@@ -330,3 +331,13 @@ async def test_an_old_tab_says_so_before_the_dialog(
     await page.get_by_role("dialog", name="Open Trimaran again").get_by_text("last 15 minutes").wait_for()
     assert await button(page, "Lock it out").count() == 0
     await assert_accessible(page)
+
+
+async def test_a_system_without_replicas_has_no_button_to_add_one(
+    devices: Devices, browser: Browser, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(features, "MISSING_FEATURES", frozenset({"replicas"}))
+    ana = await devices.add("ana")
+    anas = await people_of(browser, await ana.ui())
+    await section(anas, "Devices").get_by_text("This group has no replicas.").wait_for()
+    assert not await button(anas, "Add a replica here").count()
