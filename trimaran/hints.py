@@ -11,8 +11,6 @@ import re
 from itertools import groupby
 from typing import Final
 
-from trimaran.system.features import has_feature
-
 _NEEDS_NO_QUOTES: Final = re.compile(r"[\w@+:,./-][\w@%+=:,./-]*")
 # PowerShell also accepts typographic quotes. A backslash is special only before another one, or before the last quote.
 _SPECIAL_IN_DOUBLE_QUOTES: Final = re.compile(r'[$`!"\u201c-\u201e]|\\(\\|$)')
@@ -96,6 +94,7 @@ DEVICE_INVITE_HINT: Final = (
     f"have lost that device. Then run here: {command_line('join')}"
 )
 """Explains how to get a device invite. It follows a sentence that mentions the invite."""
+SWITCH_LABEL: Final = "Allow connections from other networks"  # The web UI's name for the setting `map_port`.
 NEW_KEY = "Ask an admin of the group for a new key, and put it into TRIMARAN_KEY."
 
 
@@ -104,9 +103,3 @@ LAPTOP_TRACKER_ADVICE = (
     f"more devices, so that any two of the three are enough. Or run `{command_line('invite create', tracker=True)}`, and "
     f"then `{command_line('cluster take-over')}` on a device that stays on."
 )
-
-
-def add_replica_command(group: str) -> str:
-    """Return the command that adds a replica, to follow a colon. It says where to run it if this system cannot."""
-    command = command_line("replica add", group)
-    return command if has_feature("replicas") else f"on a Linux device, run {command}"

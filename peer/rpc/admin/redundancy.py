@@ -25,9 +25,10 @@ from trimaran.errors import (
     TrimaranError,
 )
 from trimaran.formatting import format_count, format_names
-from trimaran.hints import add_replica_command, command_line
+from trimaran.hints import command_line
 from trimaran.home import has_tracker
 from trimaran.rpc.replicas import Replicas
+from trimaran.system.features import add_replica_command
 
 GROUPS_CHECKED_MAX: Final = 50  # The most groups whose redundancy `status` checks.
 RISK_SECONDS_MAX: Final = 5.0

@@ -19,7 +19,8 @@ from trimaran.errors import (
     UnfinishedError,
 )
 from trimaran.formatting import format_count, format_time
-from trimaran.hints import add_replica_command, command_line
+from trimaran.hints import command_line
+from trimaran.system.features import add_replica_command
 
 WAIT_SECONDS: Final = 0.25  # The initial polling interval.
 WAIT_SECONDS_MAX: Final = 2.0
