@@ -42,6 +42,11 @@ def local_ip_addresses(towards: Iterable[str] = ()) -> list[str]:
     return [str(host) for host in hosts][:HOSTS_MAX]
 
 
+def has_network() -> bool:
+    """Return whether this device has an IPv4 address or an IPv6 default route."""
+    return bool(local_ip_addresses()) or default_route_addresses()[1] != LOOPBACK
+
+
 def interface_addresses() -> list[IPv4Address]:
     """Return the addresses of all interfaces, except for loopback, link-local addresses and container bridges."""
     return [interface.ip for interface in _interfaces() if _is_routable(interface.ip)]

@@ -47,3 +47,19 @@ class NetworkPath(StrEnum):
     REVERSED = "reversed"  # The called peer has connected to the caller.
     PUNCHED = "punched"  # Both have connected at once, through their routers.
     RELAYED = "relayed"
+
+
+class Diagnosis(FrozenStruct):
+    """A lasting fault of the trackers, or of this device's way to them. `code` is stable, and the wording may change."""
+
+    code: str  # docs/troubleshooting.md lists the codes.
+    cause: str  # One sentence, which names the device.
+    remedy: str  # One step, which names the person who can take it.
+    stops_sync: bool = False
+    trackers: list[str] = []  # The node ids of the trackers that have the fault.
+    details: list[str] = []  # Further sentences, for those who run things.
+
+    @property
+    def text(self) -> str:
+        """All sentences. The remedy comes last, because it may end with a command."""
+        return " ".join([self.cause, *self.details, self.remedy])
