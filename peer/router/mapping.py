@@ -1,4 +1,4 @@
-"""The result that both port mapping protocols return."""
+"""The result and the errors that both port mapping protocols share."""
 
 from __future__ import annotations
 
@@ -11,3 +11,11 @@ class Mapping(NamedTuple):
     host: str
     port: int
     seconds: int
+
+
+class RejectedError(OSError):
+    """The router speaks the protocol, but does not forward the port."""
+
+
+class NoPublicAddressError(RejectedError):
+    """The router has no public address. Behind carrier-grade NAT, miniupnpd reports none at all."""

@@ -8,7 +8,7 @@ import struct
 from contextlib import suppress
 from typing import Any, Final
 
-from peer.router.mapping import Mapping
+from peer.router.mapping import Mapping, RejectedError
 from trimaran.system.machine import default_gateway
 
 _NAT_PMP_PORT: Final = 5351
@@ -31,7 +31,7 @@ def _request_mapping(port: int, external_port: int, seconds: int) -> Mapping:
         request = struct.pack("!xB2xHHI", 2, port, external_port if seconds else 0, seconds)
         mapping = Mapping(socket.inet_ntoa(host), *_exchange(router, request, "2xHI"))
     if seconds and not mapping.port:
-        raise OSError("it assigned no port by NAT-PMP")
+        raise RejectedError("it assigned no port by NAT-PMP")
     return mapping
 
 
@@ -43,7 +43,7 @@ def _exchange(router: socket.socket, request: bytes, fields: str) -> list[Any]:
             router.send(request)
             operation, result, *values = struct.unpack(f"!xBH4x{fields}", router.recv(64))
             if result:
-                raise OSError(f"it rejected NAT-PMP with code {result}")
+                raise RejectedError(f"it rejected NAT-PMP with code {result}")
             if operation == 128 + request[1]:  # A response's opcode is that of its request plus 128.
                 return values
     raise OSError("it does not answer NAT-PMP")

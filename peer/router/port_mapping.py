@@ -17,13 +17,15 @@ from ipaddress import ip_address
 from typing import Final
 
 from peer.router import nat_pmp
-from peer.router.mapping import Mapping
+from peer.router.mapping import Mapping, NoPublicAddressError, RejectedError
 from trimaran.network.monitor import NetworkMonitor
+from trimaran.reports import Diagnosis
 
 log = logging.getLogger("trimaran.peer.router")
 
 LEASE_SECONDS: Final = 3600
-RENEW_SECONDS: Final = 120.0  # Far below the lease, because a router loses its mappings on restart.
+# Far below the lease, because only a renewal reveals a new public address, or that the router is another one or has restarted.
+RENEW_SECONDS: Final = 30.0
 RENEW_SECONDS_MIN: Final = 5.0
 
 
@@ -31,6 +33,23 @@ async def _request_by_upnp(port: int, external_port: int, seconds: int) -> Mappi
     upnp = await asyncio.to_thread(importlib.import_module, "peer.router.upnp")
     mapping: Mapping = await upnp.request_mapping(port, external_port, seconds)
     return mapping
+
+
+def _diagnose(errors: list[OSError]) -> Diagnosis:
+    """Word why no protocol has given a public address. A router that has answered needs no advice to turn UPnP on."""
+    code, cause = "router-silent", "The router does not answer the request to let others reach this device."
+    remedy = "Turn on UPnP in the router's settings, or ask its administrator."
+    if any(isinstance(error, NoPublicAddressError) for error in errors):
+        code = "router-behind-nat"
+        cause = "The router has no public address, as when it is behind another router of your provider."
+        remedy = "Let a member in another network allow connections instead."
+    elif any(isinstance(error, RejectedError) for error in errors):
+        code, cause = "router-rejects", "The router refuses to let others reach this device."
+        remedy = "Allow port mappings for this device in the router's settings, or ask its administrator."
+    reasons = "; ".join(dict.fromkeys(map(str, errors)))
+    return Diagnosis(
+        code=code, cause=cause, remedy=remedy, details=[f"The router opened no port: {reasons}."]
+    )
 
 
 class PortMapping:
@@ -50,43 +69,42 @@ class PortMapping:
         # The protocol that created `_mapping`. Its arguments are (port, external port, lease seconds).
         self._protocol: Callable[[int, int, int], Awaitable[Mapping]] = nat_pmp.request_mapping
         self.address = ""  # The external `HOST:PORT`, or "" if there is none.
-        self.is_behind_another_nat = False  # The router has last reported a private external address.
+        self.problem: Diagnosis | None = None  # Why the last attempt has failed.
         self.report = ""  # The result of the last attempt, shown to the user.
 
     async def renew(self) -> None:
-        """Create or refresh the mapping. A failure is logged and stored in `report`, not raised."""
+        """Create or refresh the mapping. A failure is logged and stored in `problem`, not raised."""
         external_port = self._mapping.port if self._mapping is not None else self._port
-        reasons = []
+        errors: list[OSError] = []
         for protocol in dict.fromkeys((self._protocol, nat_pmp.request_mapping, _request_by_upnp)):
             try:
                 self._mapping = await protocol(self._port, external_port, LEASE_SECONDS)
             except OSError as error:
-                reasons.append(str(error))
+                errors.append(error)
                 continue
             self._protocol, host = protocol, self._mapping.host
-            self.is_behind_another_nat = not ip_address(host).is_global
-            if not self.is_behind_another_nat:
-                address = f"{host}:{self._mapping.port}"
-                self._publish_result(address, f"The router forwards {address} to {self._target}.")
+            if ip_address(host).is_global:
+                self._publish_result(f"{host}:{self._mapping.port}", None)
             else:
                 self._publish_result(
-                    "", f"The router's external address {host} is private: it is behind another NAT."
+                    "", _diagnose([NoPublicAddressError(f"its external address {host} is private")])
                 )
             return
-        self._publish_result("", f"The router opened no port: {'; '.join(dict.fromkeys(reasons))}.")
+        self._publish_result("", _diagnose(errors))
 
-    def _publish_result(self, address: str, report: str) -> None:
+    def _publish_result(self, address: str, problem: Diagnosis | None) -> None:
+        report = problem.text if problem else f"The router forwards {address} to {self._target}."
         if report != self.report:
             log.log(logging.INFO if address else logging.WARNING, "%s", report)
-        self.address, self.report = address, report
+        self.address, self.problem, self.report = address, problem, report
         self._on_address(address)
 
-    async def run(self, renew_seconds: float = RENEW_SECONDS) -> None:
+    async def run(self) -> None:
         """Renew the mapping periodically, and after sleep or a change of network, until cancelled."""
         monitor = NetworkMonitor()
         while True:
             lease_seconds = self._mapping.seconds if self._mapping is not None else LEASE_SECONDS
-            due = time.monotonic() + min(renew_seconds, lease_seconds / 2)
+            due = time.monotonic() + min(RENEW_SECONDS, lease_seconds / 2)
             while True:
                 await asyncio.sleep(RENEW_SECONDS_MIN)
                 if monitor.poll() or time.monotonic() >= due:

@@ -20,7 +20,7 @@ from async_upnp_client.search import SsdpSearchListener
 from async_upnp_client.utils import CaseInsensitiveDict
 from yarl import URL
 
-from peer.router.mapping import Mapping
+from peer.router.mapping import Mapping, NoPublicAddressError, RejectedError
 from trimaran.network.own_addresses import source_address_for
 from trimaran.system.machine import default_gateway
 
@@ -40,10 +40,6 @@ _EXPANDING_XML: Final = re.compile(r"""<!DOCTYPE|=\s*+(?:"[^"]{256}|'[^']{256})"
 # Error codes of WANIPConnection:1, section 2.4.16.
 _PORT_IS_TAKEN: Final = 718
 _ONLY_PERMANENT_LEASES: Final = 725
-
-
-class _NoMappingError(OSError):
-    """The router speaks UPnP, but cannot forward the port."""
 
 
 class _GatewayRequester(UpnpRequester):
@@ -98,10 +94,10 @@ async def request_mapping(port: int, external_port: int, seconds: int) -> Mappin
                 external_port = await _add(service, own_address, port, external_port, seconds)
             else:
                 await service.async_call_action("DeletePortMapping", **_entry(external_port))
-    except _NoMappingError:
+    except RejectedError:
         raise
     except Exception as error:  # The library raises many kinds of error for a malformed document.
-        raise OSError("it has rejected the UPnP request, or its response is not understood") from error
+        raise RejectedError("it has rejected the UPnP request, or its response is not understood") from error
     return Mapping(host, external_port, seconds)
 
 
@@ -139,7 +135,7 @@ async def _find_connection(router: UpnpDevice) -> tuple[UpnpService, str]:
                 response = await service.async_call_action("GetExternalIPAddress")
                 if not (address := IPv4Address(response["NewExternalIPAddress"])).is_unspecified:
                     return service, str(address)
-    raise _NoMappingError("it reports no external address by UPnP")
+    raise NoPublicAddressError("it reports no external address by UPnP")
 
 
 def _entry(external_port: int) -> dict[str, Any]:
@@ -173,7 +169,7 @@ async def _add(service: UpnpService, own_address: str, port: int, first_port: in
                 raise
             await add(candidate, 0)
         return candidate
-    raise _NoMappingError("its ports are taken")
+    raise RejectedError("its ports are taken")
 
 
 async def _is_taken(service: UpnpService, external_port: int, own_target: tuple[str, int]) -> bool:

@@ -126,9 +126,9 @@ class Internet(ExitStack):
         )
         return router
 
-    def upnp_router(self) -> Host:
+    def upnp_router(self, uplink: Host | None = None) -> Host:
         """Create a NAT router that forwards ports on request, by UPnP only. Raises `Unavailable`."""
-        router = self.router()
+        router = self.router(uplink)
         run_on(router, "nft -f -", _MAPPING_RULES)
         folder = self.folder / router.name
         folder.mkdir()

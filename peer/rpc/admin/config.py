@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import replace
-from typing import Literal
 
 import msgspec
 
@@ -20,7 +19,7 @@ from peer.settings import peer_addresses
 from trimaran.client import Client
 from trimaran.home import primary_home
 from trimaran.network.addresses import is_local_url
-from trimaran.reports import Limits
+from trimaran.reports import Diagnosis, Limits
 from trimaran.settings import CLUSTER_KEYS, SETTINGS, ConfigEntry, find_setting
 
 _LIMIT_FIELDS = {"limit_upload": "up_bytes_per_second", "limit_download": "down_bytes_per_second"}
@@ -56,14 +55,18 @@ async def set_map_port(host: Host, enabled: bool) -> None:
     await change(host, {"map_port": "true" if enabled else "false"})
 
 
-def router_state(engine: Engine) -> Literal["forwards", "not-needed", "behind-another-nat", "no-mapping"]:
-    """Return why other networks can or cannot connect to this device. A home's tracker has only IPv4 addresses."""
-    mapping = engine.port_mapping
-    if mapping is not None and mapping.address:
-        return "forwards"
-    if any(not is_local_url(url) and "[" not in url for url in engine.agent.announcer.own_addresses):
-        return "not-needed"
-    return "behind-another-nat" if mapping is not None and mapping.is_behind_another_nat else "no-mapping"
+def needs_router(engine: Engine) -> bool:
+    """Return whether this device lacks a public address of its own. A home's tracker has only IPv4 addresses."""
+    if engine.port_mapping is not None and engine.port_mapping.address:
+        return True
+    return all(is_local_url(url) or "[" in url for url in engine.agent.announcer.own_addresses)
+
+
+def router_problem(engine: Engine | None) -> Diagnosis | None:
+    """Return why the router does not forward the port that the user has asked for, or None."""
+    if engine is None or engine.port_mapping is None or not needs_router(engine):
+        return None
+    return engine.port_mapping.problem
 
 
 async def change(host: Host, changes: dict[str, str]) -> None:

@@ -7,29 +7,23 @@ import { useQuery } from "/queries.js";
 
 const SWITCH_LABEL = "Allow connections from other networks";
 
-const REMEDIES = {
-  "no-mapping": "Turn on UPnP in the router's settings, or ask its administrator. Trimaran keeps trying.",
-  "behind-another-nat":
-    "It is behind another router, perhaps your provider's. Use a device in another network for this, such as a teammate's or a server.",
-};
-
 const DHT_NOTE = `So that members find it after its address has changed, the tracker then lists that address in the
   public BitTorrent network, under names that only your team can recognize.`;
 
-function RouterStatus({ device: { maps_ports, router, is_operator } }) {
-  if (router === "not-needed") {
+function RouterStatus({ device: { maps_ports, needs_router, router_problem, is_operator } }) {
+  if (!needs_router) {
     return html`<p class="quiet">This device already has a public address, so it does not need this.</p>`;
   }
   if (!maps_ports) {
     return html`<p class="quiet">Trimaran then asks your router to let others reach this device from the internet.
       ${" "}Nobody gets a file without an invite or a link.</p>`;
   }
-  if (router === "forwards") {
+  if (!router_problem) {
     return html`<p class="state good">Your router lets others reach this device.</p>
       ${is_operator && html`<p class="quiet">Members in other networks can reach this device's tracker only while this stays on.</p>`}`;
   }
-  return html`<p class="note waiting"><span><strong>Your router does not let others reach this device.</strong>
-    ${" "}${REMEDIES[router]}</span></p>`;
+  return html`<p class="note waiting"><span><strong>${router_problem.cause}</strong>
+    ${" "}${router_problem.remedy}</span></p>`;
 }
 
 /**
