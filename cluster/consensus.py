@@ -107,6 +107,7 @@ class NodeStatus:
     committed: int  # The last committed log index that the member has; 0 if unknown.
     cluster_version: int = 0  # The highest cluster version that the member supports; 0 if unknown.
     disk: DiskState = DiskState.OK  # Also `OK` if unknown.
+    disk_full: bool = False  # Only the leader knows this, and only of the other members.
 
     @property
     def is_working(self) -> bool:

@@ -195,6 +195,7 @@ class NodeAdmission:
         self._consensus = service.consensus
         # The keys of the invited nodes that have dialled since the last round.
         self._callers: set[str] = set()
+        self._unreachable: set[str] = set()  # The keys of the invited nodes that have been logged as such.
 
     def on_unknown_node(self, fingerprint: str) -> None:
         """Note that a node in a home has dialled this one, and has been rejected."""
@@ -259,6 +260,9 @@ class NodeAdmission:
                     address.host, address.port, ssl=self._raft_tls, server_hostname=""
                 )
         except (OSError, TimeoutError):  # OSError includes TLS errors.
+            if node.key_fingerprint not in self._unreachable:
+                self._unreachable.add(node.key_fingerprint)
+                _log.info("waiting for the invited node %s to answer at %s", node.node_id, node.raft)
             return False
         certificate = certificates.remote_certificate(writer.get_extra_info("ssl_object"))
         writer.transport.abort()

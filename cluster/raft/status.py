@@ -81,4 +81,11 @@ def _node_status(raft: Raft, node: NodeInfo, *, is_voter: bool) -> NodeStatus:
     if not state.is_leader or progress is None:
         return NodeStatus(node, role, reachable, applied=0, committed=0)
     committed = min(progress.match_index, state.commit_index)
-    return NodeStatus(node, role, reachable, applied=progress.applied_index, committed=committed)
+    return NodeStatus(
+        node,
+        role,
+        reachable,
+        applied=progress.applied_index,
+        committed=committed,
+        disk_full=progress.disk_full,
+    )

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Annotated, Literal
 
+import msgspec
 from msgspec import Meta
 
 from state_machine.schema.fields import NodeId
@@ -33,6 +34,10 @@ class NodeView(FrozenStruct):
     machine: str = ""
     # For a node in a home: the ids of the nodes that it is connected to, as far as they are known.
     neighbours: list[str] = []
+    # For a node in a home: its user, and the name of the device. Empty if they are unknown or withheld.
+    user: str = ""
+    device: str = ""
+    is_disk_full: bool = False  # Only the leader knows this. It is withheld from callers outside the team.
 
     @property
     def urls(self) -> list[str]:
@@ -61,13 +66,17 @@ class StatusResponse(ApiResponse):
     handover: str = ""  # If this node has taken over from another, the result of that node's `HandOver`.
     machine: str = ""  # An id that is equal for all nodes of this cluster on the same machine.
     discovery_key: str = ""  # With this key, the calling device finds the nodes in homes in the DHT.
+    # How much of its space quota this node has used. Null if the caller is outside the team.
+    space_used_percent: int | None = None
+    # For operators and nodes: the Raft addresses of the nodes that have used an invite but have not joined, by id.
+    joining: dict[str, str] = msgspec.field(default_factory=dict)
 
 
 @Route("GET", "/v1/status", Access.OPEN)
 class Status(Operation[StatusResponse]):
     """Show the cluster as this node sees it.
 
-    Only operators and the team's devices learn where the other nodes in homes are.
+    Only operators and the team's devices learn whose the nodes in homes are, and where the other ones are.
     """
 
     linearizable: Annotated[

@@ -28,6 +28,7 @@ from cluster.service.request import Request
 from cluster.service.service import Service
 from state_machine.cluster_version import CLUSTER_VERSION_1_2
 from state_machine.rules.operators import is_active_operator
+from state_machine.schema.invites import InvitedNode, TrackerGrant
 from state_machine.state.rows import DISCOVERY_SECRET
 from trimaran.hints import command_line
 
@@ -58,13 +59,21 @@ def _is_operator_or_node(service: Service, request: Request) -> bool:
     if operator := service.authority.identify_client(connection, OPERATOR_URI):
         return is_active_operator(service.state, operator.key)
     caller = service.authority.identify_client(connection, NODE_URI)
-    return caller is not None and any(
-        node.info.key_fingerprint == caller.key for node in service.consensus.status().nodes
-    )
+    if caller is None:
+        return False
+    members = [node.info.key_fingerprint for node in service.consensus.status().nodes]
+    return caller.key in (*members, *(node.key_fingerprint for node in _joining_nodes(service)))
 
 
-def _node_view(service: Service, node: NodeStatus, *, may_locate: bool) -> t.NodeView:
-    """Describe a node. Without `may_locate`, the view does not tell where another node's home or laptop is."""
+def _joining_nodes(service: Service) -> list[InvitedNode]:
+    """Return the nodes that have redeemed an invite, and have not been admitted yet."""
+    invited = [invite.grant.used_by for invite in service.state.invites_in_scope(TrackerGrant).values()]
+    members = service.members()
+    return [node for node in invited if node is not None and node.node_id not in members]
+
+
+def _node_view(service: Service, node: NodeStatus, *, is_trusted: bool) -> t.NodeView:
+    """Describe a node. Only a trusted caller learns whose laptop it runs on, where that is, and whether its disk is full."""
     info, state = node.info, service.state
     view = t.NodeView(
         id=info.node_id,
@@ -76,6 +85,7 @@ def _node_view(service: Service, node: NodeStatus, *, may_locate: bool) -> t.Nod
         committed=node.committed,
         key_fingerprint=info.key_fingerprint,
         disk=node.disk.value,
+        is_disk_full=is_trusted and node.disk_full,
     )
     if not _is_in_home(service, info):
         return view
@@ -85,8 +95,9 @@ def _node_view(service: Service, node: NodeStatus, *, may_locate: bool) -> t.Nod
     ]
     is_reachable = node.reachable or bool(set(neighbours) - {service.consensus.node_id})
     view = replace(view, reachable=is_reachable, neighbours=neighbours)
-    if may_locate:
-        device = state.tracker_devices.get(info.node_id)
+    if is_trusted:
+        if (device := state.tracker_devices.get(info.node_id)) is not None:
+            view = replace(view, user=device.user, device=device.name)
         peer = state.peers.get(device.peer_id) if device is not None else None
         machine = _id_in_cluster(service, peer.machine) if peer is not None and peer.machine else ""
         urls = service.links.urls_of(info)
@@ -114,14 +125,15 @@ async def status(service: Service, request: Request, args: t.Status | t.ListNode
     reason = service.unready_reason() or ""
     digest = service.machine.comparison.latest
     has_homes = any(_is_in_home(service, node.info) for node in consensus.nodes)
-    login = _team_device(service, request) if has_homes else None
-    may_locate = has_homes and (login is not None or _is_operator_or_node(service, request))
+    login, is_operator = _team_device(service, request), _is_operator_or_node(service, request)
+    is_trusted = login is not None or is_operator
+    space = service.space_quota
     return t.StatusResponse(
         cluster_id=service.settings.cluster_id,
         quorum=consensus.quorum,
         ready=not reason,
         reason=reason,
-        nodes=[_node_view(service, node, may_locate=may_locate) for node in consensus.nodes],
+        nodes=[_node_view(service, node, is_trusted=is_trusted) for node in consensus.nodes],
         version=service.settings.version,
         cluster_version=service.machine.cluster_version,
         has_clone=consensus.has_clone,
@@ -133,7 +145,9 @@ async def status(service: Service, request: Request, args: t.Status | t.ListNode
         addresses=service.addresses,
         handover=service.authority.handover,
         machine=_id_in_cluster(service, service.device_id),
-        discovery_key=_discovery_key(service, login),
+        discovery_key=_discovery_key(service, login) if has_homes else "",
+        space_used_percent=100 * space.used_bytes // space.bytes_max if is_trusted else None,
+        joining={node.node_id: node.raft for node in _joining_nodes(service)} if is_operator else {},
     )
 
 
