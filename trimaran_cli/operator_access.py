@@ -10,6 +10,7 @@ An empty `folder` argument selects the remembered directory. An explicit directo
 
 from __future__ import annotations
 
+import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
@@ -113,6 +114,13 @@ def with_remembered_cluster(common: CommonOptions) -> CommonOptions:
     """Return the options with the trackers of the remembered directory, unless they already name trackers."""
     data_dir = recorded_data_folder(common.home_folder)
     return common if data_dir is None else with_cluster_of(common, data_dir)
+
+
+def remembered_node_certificate(common: CommonOptions) -> tuple[Path, Path] | None:
+    """Return the certificate and the key of the node in the remembered directory, if this user can read them."""
+    data_dir = recorded_data_folder(common.home_folder)
+    folders = map(DataFolder, (data_dir, data_dir / "n1") if data_dir else ())
+    return next(((node.certificate, node.key) for node in folders if os.access(node.key, os.R_OK)), None)
 
 
 def with_cluster_of(common: CommonOptions, data_dir: Path) -> CommonOptions:

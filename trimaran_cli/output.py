@@ -25,7 +25,7 @@ from rich.cells import cell_len, chop_cells
 from state_machine.schema.names import is_key_user
 from trimaran.errors import ErrorDocument, TrimaranError
 from trimaran.formatting import format_user, printable
-from trimaran.reports import DownloadSource, SwarmPeer
+from trimaran.reports import Diagnosis, DownloadSource, SwarmPeer
 
 _WRAPPED_COLUMNS = frozenset({"NAME", "PATH", "ADDRESS"})  # These columns wrap if the terminal is too narrow.
 _WRAPPED_WIDTH_MIN = 16
@@ -201,3 +201,8 @@ def _column_widths(heads: Sequence[str], rows: Sequence[Sequence[str]]) -> list[
             available = shutil.get_terminal_size().columns - other_columns
             widths[index] = min(widths[index], max(_WRAPPED_WIDTH_MIN, available))
     return widths
+
+
+def problem_lines(problem: Diagnosis) -> list[str]:
+    """Return the cause of a problem, followed by its remedy and its details as indented lines."""
+    return [problem.cause, *(f"  {line}" for line in (problem.remedy, *problem.details))]

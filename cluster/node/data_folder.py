@@ -24,7 +24,7 @@ An embedded tracker (one that the daemon runs inside a user's home) also has:
     lan-discovery   marks that the node may use multicast DNS
     dht-discovery   marks that the node may announce itself in the BitTorrent DHT
     hints.txt       the tracker URLs that the daemon knows, which the node dials while it has no quorum
-    reached         an empty file whose mtime is the time of the last request from a member
+    reached         the node's first URL at the last request from a member, whose time is the file's mtime
     handover.txt    the signature with which the previous tracker has named this one as its successor
     successor.txt   the key fingerprint of the tracker to which this one has handed over
     removed         marks that a member has told the node of its removal, so the daemon must not start it again

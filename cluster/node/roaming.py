@@ -100,8 +100,10 @@ class AddressMonitor:
         nodes = [member.info for member in self._service.consensus.status().nodes]
         others = [http_address(node.http).host for node in nodes if node.node_id != config.node_id]
 
+        is_alone = self._is_owner_alone()
+
         def read() -> tuple[list[str], str | None, bool, str, list[str]]:
-            self._save_last_contact()
+            self._save_last_contact(is_alone=is_alone)
             # Addresses with a route to the other nodes come first, so `hosts[0]` is the primary address. The external
             # URL is that of the router's port mapping, and "" or None if there is no mapping.
             folder = config.folder
@@ -148,12 +150,24 @@ class AddressMonitor:
         except (ConfigError, OSError) as error:
             _log.warning("the new address cannot be saved: %s", error)
 
-    def _save_last_contact(self) -> None:
-        """Record when a user other than the owner last sent a request, for `trimaran status`."""
+    def _is_owner_alone(self) -> bool:
+        """Return whether the team is known to have no device of a user other than this node's owner."""
+        service = self._service
+        if service.claim is None or service.unready_reason():
+            return False
+        team, owner = service.team(), service.claim.user
+        return not any(
+            peer.user != owner and team.has_device(peer_id) for peer_id, peer in service.state.peers.items()
+        )
+
+    def _save_last_contact(self, *, is_alone: bool) -> None:
+        """Record when and at which URL a user other than the owner last sent a request, for `trimaran status`."""
         reached_ms, file = self._service.reached_ms, self.config.folder.last_contact_file
-        if reached_ms != self._saved_contact_ms:
-            with suppress(OSError):  # If the disk is full, the next poll retries.
-                file.touch()
+        with suppress(OSError):  # If the disk is full, the next poll retries.
+            if is_alone:
+                file.unlink(missing_ok=True)  # Nobody is missing, so the silence is no fault.
+            elif reached_ms != self._saved_contact_ms:
+                file.write_text(next(iter(self._service.addresses), ""), encoding="utf-8")
                 os.utime(file, (reached_ms / 1000, reached_ms / 1000))
                 # The marker says that this data folder came from another device, and suppresses notifications
                 # (see `_addresses_of`). Another user has now found the tracker here, so they may resume.

@@ -15,8 +15,9 @@ from typing import Any
 from cluster import consensus
 from cluster.api import problems as kinds
 from cluster.api.problems import ProblemType
-from cluster.api.tracker_health import NO_QUORUM, TrackerHealth, describe_tracker_health
+from cluster.api.tracker_health import NO_QUORUM
 from cluster.api.types import Problem
+from cluster.service.readiness import node_fault
 from state_machine.errors import Code
 from state_machine.outcomes import RuleRejection
 
@@ -112,19 +113,23 @@ def outcome_unknown() -> ProblemError:
     )
 
 
-def barrier_failed() -> ProblemError:
+def barrier_failed(status: consensus.ConsensusStatus) -> ProblemError:
     """Return the error for a linearizable read that could not reach a quorum."""
-    return ProblemError(
-        kinds.UNAVAILABLE,
-        "The node could not confirm with a majority that its state is up to date; nothing was done.",
-        retry_after_seconds=0.2,
-    )
+    detail = "The node could not confirm with a majority that its state is up to date; nothing was done."
+    if fault := node_fault(status):
+        detail = f"The node is not ready ({fault}); nothing was done."
+    hint = kinds.DISK_FULL.advice if status.disk_full else ""
+    return ProblemError(kinds.UNAVAILABLE, detail, hint=hint, retry_after_seconds=0.2)
 
 
 def require_reachable_majority(status: consensus.ConsensusStatus) -> None:
     """Raise a `ProblemError` that names the failed nodes, unless a majority of the voters is reachable and can write."""
     voters = [node for node in status.nodes if node.role is not consensus.Role.LEARNER]
-    if voters and sum(node.is_working for node in voters) <= len(voters) // 2:
-        trackers = [TrackerHealth(node.info.node_id, node.reachable, node.disk) for node in voters]
-        detail = f"Trackers: {describe_tracker_health(trackers, with_details=False)}"
+    failures = [
+        f"the disk of {node.info.node_id} is stalled" if node.reachable else f"{node.info.node_id} is offline"
+        for node in voters
+        if not node.is_working
+    ]
+    if voters and len(voters) - len(failures) <= len(voters) // 2:
+        detail = f"The cluster has no quorum: {', '.join(failures)}."
         raise ProblemError(kinds.UNAVAILABLE, detail, reason=NO_QUORUM, retry_after_seconds=0.2)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from cluster.api.tracker_health import Unready
 from cluster.consensus import ConsensusStatus, DiskState, Role
 
 
@@ -10,11 +11,11 @@ def node_fault(status: ConsensusStatus) -> str | None:
     if status.role is Role.REMOVED:
         return "removed from the cluster"
     if status.disk_full:
-        return "disk full"
+        return Unready.DISK_FULL
     if status.disk is DiskState.STALLED:
-        return "its disk is stalled: writes hang, or take much longer than on the other nodes"
+        return Unready.DISK_STALLED
     if status.is_diverged:
         return "its state differs from the majority's, so it is loading a snapshot from the leader"
     if status.has_clone:
-        return "another process runs with this node's data, or with a copy of it: stop one of the two"
+        return Unready.CLONED
     return None

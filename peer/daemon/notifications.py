@@ -24,6 +24,7 @@ import msgspec
 from peer.home.saved_setting import SavedSetting
 from peer.paths import base_name
 from peer.rpc.admin import groups, tracker_offers
+from peer.rpc.admin.health import Health, check_health, lost_contact
 from peer.rpc.host import Host
 from peer.rpc.shares import sync_offers
 from peer.rpc.shares.sync_devices import NO_SOURCE_CODES
@@ -33,7 +34,7 @@ from peer.web.file_manager import open_url
 from state_machine.schema.names import is_key_user
 from trimaran.errors import TrimaranError
 from trimaran.formatting import printable
-from trimaran.reports import SyncFolder, SyncState
+from trimaran.reports import Diagnosis, SyncFolder, SyncState
 from trimaran.system import desktop
 
 if TYPE_CHECKING:
@@ -56,7 +57,14 @@ class Notice(NamedTuple):
     share_id: int = 0  # Set if it announces a two-way folder.
 
 
-def folder_notices(folder: SyncFolder) -> Iterator[Notice]:
+def tracker_notices(health: Health | None) -> Iterator[Notice]:
+    """Yield the outages that this device's own tracker causes. The other members cannot end them."""
+    for problem in health.problems if health else ():
+        if health and problem.stops_sync and health.reader.node_id in problem.trackers:
+            yield Notice((problem.code,), f"{problem.cause} {problem.remedy}", "trackers", is_stall=True)
+
+
+def folder_notices(folder: SyncFolder, outage: Diagnosis | None = None) -> Iterator[Notice]:
     name = folder.name or folder.group
     for question in folder.questions:
         yield Notice((folder.folder, question.kind), f"{name}: {question.message}")
@@ -74,7 +82,9 @@ def folder_notices(folder: SyncFolder) -> Iterator[Notice]:
             and any(share.code in NO_SOURCE_CODES for share in folder.skipped)
         )
     )
-    if is_stuck:
+    if is_stuck and outage is not None and folder.sync_state is SyncState.OFFLINE:
+        yield Notice((outage.code,), f"{outage.cause} {outage.remedy}", "trackers", is_stall=True)
+    elif is_stuck:
         reasons = [share.reason for share in folder.skipped if not share.is_intentional]
         reason = folder.reason or next(iter(reasons), "some files cannot be synced")
         yield Notice((folder.folder,), f"{name} is not in sync: {reason}", is_stall=True)
@@ -101,6 +111,9 @@ class Notifications:
         self._requests: list[Notice] = []
         self._groups: list[str] = []  # The user's groups, which are read together with the requests.
         self._requests_due_at = 0.0
+        self._health: Health | None = (
+            None  # It is read together with the requests, while sync is interrupted.
+        )
 
     def requests_changed(self) -> None:
         self._requests_due_at = 0.0
@@ -118,13 +131,17 @@ class Notifications:
 
     async def _check(self, timings: Timings) -> None:
         quiet_seconds = QUIET_ROUNDS * timings.notice_seconds
+        is_interrupted = await self._is_interrupted()
         if time.monotonic() >= self._requests_due_at:
             self._requests_due_at = time.monotonic() + quiet_seconds
             with suppress(TrimaranError, TimeoutError):
                 self._requests = await asyncio.wait_for(self._read_requests(), REQUEST_SECONDS_MAX)
-        folders = await (await self._host.current_session()).synced_folders()
-        notices = [*self._requests, *(notice for folder in folders for notice in folder_notices(folder))]
-        notices += await self._new_folders()
+            self._health = await check_health(self._host) if is_interrupted else None
+        health = self._health if is_interrupted else None
+        notices = [*self._requests, *tracker_notices(health), *await self._new_folders()]
+        for folder in await (await self._host.current_session()).synced_folders():
+            notices += folder_notices(folder, health.outage if health else None)
+        notices = list({notice.key: notice for notice in notices}.values())  # Many folders share an outage.
 
         now = time.monotonic()
         self._first_seen = {notice.key: self._first_seen.get(notice.key, now) for notice in notices}
@@ -152,6 +169,13 @@ class Notifications:
         else:  # The desktop may still be starting. An SSH session has a bus, but never a notification service.
             self._failures = min(self._failures + 1, DOUBLINGS_MAX)
             self._retry_at = now + quiet_seconds * 2**self._failures
+
+    async def _is_interrupted(self) -> bool:
+        """Return whether sync may have stopped. This asks no tracker, so that an idle device causes no traffic."""
+        if not (await self._host.engine()).agent.has_current_views:
+            return True
+        silence = await asyncio.to_thread(lost_contact, self._host.options.home_folder)
+        return silence is not None and silence.stops_sync
 
     async def _follow_session(self) -> None:
         """If the user has logged in to a desktop since the last attempt, connect to it and end the backoff."""

@@ -13,11 +13,10 @@ import asyncio
 import errno
 import re
 import shutil
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Sequence
 from contextlib import asynccontextmanager, nullcontext, suppress
 from dataclasses import replace
-from datetime import UTC, datetime, timedelta
-from functools import partial
+from datetime import datetime
 from pathlib import Path
 from typing import NamedTuple
 
@@ -63,10 +62,6 @@ from trimaran.tasks import cancel_and_wait
 FIRST_PORT = 7000
 ORPHAN_SECONDS_MAX = 10.0  # How long to wait for the tracker of a killed daemon to release its lock.
 HANDOVER_CHECK_SECONDS = 5.0
-MAPPING_RENEW_SECONDS = (
-    30.0  # Only a renewal reveals a new public address, for which all members may be waiting.
-)
-SILENCE = timedelta(minutes=2)  # An online peer contacts its tracker several times a minute.
 
 
 class NodeAddress(NamedTuple):
@@ -225,45 +220,51 @@ def tracker_last_contact(home: Path) -> datetime | None:
         return None
 
 
-def tracker_report(home: Path, nodes: Mapping[str, bool]) -> str:
-    """Describe when members last contacted the home's tracker and what may prevent that, for `status`.
+def is_only_tracker(home: Path) -> bool:
+    """Return whether the home has a tracker that is its cluster's only node. Blocks."""
+    return has_tracker(home) and len(DataFolder(tracker_folder(home)).member_urls()) < 2
 
-    `nodes` says whether each node of the cluster is reachable, by node id. It is empty if no tracker responded.
+
+def has_tracker_moved(home: Path) -> bool:
+    """Return whether the home's tracker has lost the address that it had when a member last reached it. Blocks."""
+    folder = DataFolder(tracker_folder(home))
+    with suppress(FileNotFoundError, ValueError):  # Earlier releases left the file empty.
+        url = folder.last_contact_file.read_text(encoding="utf-8")
+        host, _ = host_and_port(url)
+        return url != folder.external_url() and host not in (LOOPBACK, *local_ip_addresses())
+    return False
+
+
+def tracker_report(home: Path, node_ids: Collection[str]) -> str:
+    """Describe the home's tracker and when members last contacted it, for `status`. Its faults are diagnosed elsewhere.
+
+    `node_ids` are those of the cluster's nodes. There are none if no tracker responded.
     """
     config = load_config(tracker_folder(home))
-    if nodes and config.node_id not in nodes and config.folder.successor_file.exists():
+    if node_ids and config.node_id not in node_ids and config.folder.successor_file.exists():
         return "Another device has taken over from this device's tracker."
-    if nodes and not nodes.get(config.node_id):
-        return (
-            "This device's tracker is not running, or is not connected to the cluster. "
-            f"Its log is {log_file(config)}"
-        )
-    folder, is_alone = config.folder, len(nodes) == 1
+    if node_ids and config.node_id not in node_ids:
+        return f"This device's tracker has not joined the cluster. Its log is {log_file(config)}"
+    folder, is_alone = config.folder, len(node_ids) == 1
     if (last := tracker_last_contact(home)) is None:
         sentences = [
             "This device runs one of them."
-            if len(nodes) > 1
+            if len(node_ids) > 1
             else "No other member has contacted this device's tracker yet."
         ]
     else:
         sentences = [f"Members last contacted this device's tracker on {format_time(last)}."]
     if is_alone and last is not None and not folder.handover():
         sentences.append(LAPTOP_TRACKER_ADVICE)
-    if not local_ip_addresses():
-        sentences.append("This device has no network connection.")
-    elif is_alone and folder.new_device_marker.exists():
+    if is_alone and folder.new_device_marker.exists():
         sentences.append(
             f"It was moved from another device, so it does not contact members. If the move is permanent, send a member a new invite: {command_line('invite create', 'GROUP')}"
         )
     elif folder.external_url() == "":  # The router was asked and provided no port. None means not asked.
         effect = "invites work only in this network"
-        if len(nodes) > 1:  # Invites then name the other trackers too.
+        if len(node_ids) > 1:  # Invites then name the other trackers too.
             effect = "it accepts connections only from this network"
         sentences.append(f"The router forwards no port to it, so {effect}.")
-    elif is_alone and last is not None and datetime.now(UTC) - last > SILENCE:
-        sentences.append(
-            f"If an online member in another network cannot find it, send a new invite: {command_line('invite create', 'GROUP')}"
-        )
     return " ".join(sentences)
 
 
@@ -405,10 +406,7 @@ async def _forwarded_port(home: Path, tasks: Supervisor) -> AsyncIterator[None]:
             config.raft_listen.port, target="the tracker's Raft port"
         )
     await asyncio.gather(*(mapping.renew() for mapping in mappings.values()))
-    renewals = [
-        tasks.supervise(name, partial(mapping.run, MAPPING_RENEW_SECONDS))
-        for name, mapping in mappings.items()
-    ]
+    renewals = [tasks.supervise(name, mapping.run) for name, mapping in mappings.items()]
     try:
         yield
     finally:

@@ -38,6 +38,7 @@ from pathlib import Path
 import msgspec
 
 from cluster.api.signatures import signer_of
+from cluster.client.health import Location
 from peer.home.state_db import write_format_number
 from peer.manifest import Manifest
 from peer.manifest_folder import HASH_GLOB, PAGE_SUFFIX, ManifestFolder
@@ -194,6 +195,12 @@ class HomeCluster(FrozenStruct):
     public_urls: dict[str, tuple[str, ...]] = msgspec.field(default_factory=dict)
     # Those of removed nodes. A call would tell the former owner where this device is.
     former_node_urls: tuple[str, ...] = ()
+    # Where each node runs. It is saved because the devices must be named when none of them answers.
+    nodes: tuple[Location, ...] = ()
+
+    def locations(self) -> list[Location]:
+        """Return where the nodes run. A record from an earlier release knows at most that one is in a home."""
+        return list(self.nodes) or ([Location("", is_in_home=True)] if self.is_in_a_home else [])
 
     def succeeding(self, previous: HomeCluster) -> HomeCluster:
         """Return this record with what the previous one knows about removed nodes, and what its status has left out."""
@@ -208,8 +215,10 @@ class HomeCluster(FrozenStruct):
         if not all(map(is_local_url, current_urls)):
             for key in previous.public_urls.keys() - public_urls.keys():
                 former_urls.update(previous.public_urls[key])
+        named = {node.id: node for node in previous.nodes if node.user}
         return msgspec.structs.replace(
             self,
+            nodes=tuple(node if node.user else named.get(node.id, node) for node in self.nodes),
             former_node_keys=tuple(sorted(former_keys)),
             public_urls=public_urls,
             former_node_urls=tuple(sorted(former_urls - current_urls)),

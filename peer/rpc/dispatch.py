@@ -36,6 +36,7 @@ from peer.rpc.admin import (  # noqa: F401 - importing a module registers its ha
     take_over,
     tracker_offers,
 )
+from peer.rpc.admin.health import explain_error
 from peer.rpc.errors import user_error
 from peer.rpc.host import HANDLERS, Host, SendData
 from peer.rpc.shares import (  # noqa: F401
@@ -60,6 +61,8 @@ from trimaran.rpc.method import RPC_METHODS
 SendEvent = Callable[[str, Any], None]  # Takes the name of a callback and its argument.
 # `include_extras` keeps the limits that `Annotated` gives a number.
 _types_of = functools.cache(functools.partial(get_type_hints, include_extras=True))
+# An invite may belong to another cluster, and a program that can fall back to its cache must not wait for a diagnosis.
+_UNEXPLAINED = ("client.join", "cache.fetch")
 
 
 async def dispatch(
@@ -75,6 +78,8 @@ async def dispatch(
     except Exception as error:
         shown = user_error(error, host.options.home_folder)
     await add_suggestion(host, name, data, shown)
+    if name not in _UNEXPLAINED:
+        shown = await explain_error(host, shown)
     raise shown
 
 

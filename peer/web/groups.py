@@ -5,8 +5,8 @@
                       latest version as NAME@N, and `is_key` is true if an access key is logged in.
                       `can_replicate` is false if this system cannot store a replica.
     file/GROUP/NAME   A file as `client.files.shares` returns it, with `may_replace`, `may_manage` and `is_two_way`.
-    trackers          The nodes and whether they have a quorum, or `error` while none is reachable.
-    rollback          The `warning` after the trackers have gone back in time, or None.
+    trackers          The `summary`, the `problems`, the `cluster` (None while no node responds), and `own_id`, the id
+                      of this device's tracker.
     account           The logged-in user. `as_of` is present while the groups come from the offline cache.
 
 This is the list-and-watch pattern: an event from `groups.watch` names a group or file, which is then read
@@ -32,7 +32,8 @@ import msgspec
 
 from cluster.api import types as t
 from peer.rpc import offline
-from peer.rpc.admin import accounts, daemon, groups, members, rollback, tracker_offers
+from peer.rpc.admin import accounts, groups, members, tracker_offers
+from peer.rpc.admin.health import check_health
 from peer.rpc.host import Host
 from peer.rpc.shares import files
 from peer.rpc.shares.permissions import Describe, with_permissions
@@ -41,7 +42,7 @@ from peer.web.documents import DocumentStore
 from state_machine.schema.names import is_key_user
 from trimaran.errors import DeniedError, ErrorDocument, NotFoundError, TrimaranError
 from trimaran.network.backoff import backoff_seconds
-from trimaran.reports import Change, SharedFile, Trackers
+from trimaran.reports import Change, SharedFile
 from trimaran.system.features import has_feature
 from trimaran.tasks import AsyncCallback, wait_for_event
 
@@ -79,7 +80,6 @@ class GroupDocuments:
             "group events": lambda: idle(groups.watch(self._host, self._queue_change)),
             "groups": self._read_changes,
             "trackers": self._read_status,
-            "rollback warning": self._read_rollback_warning,
             "periodic refresh": self._schedule_refresh,
         }
         services: dict[str, AsyncCallback] = {
@@ -111,15 +111,9 @@ class GroupDocuments:
                 failures = 0
             except TrimaranError as error:
                 if error.code == "unauthenticated":
-                    self._publish_error("account", error)
+                    self._store.put("account", {"error": ErrorDocument.from_error(error)})
                 failures += 1
                 await asyncio.sleep(backoff_seconds(failures, RETRY_SECONDS, RETRY_SECONDS_MAX, _random))
-
-    def _publish_error(self, key: str, error: TrimaranError) -> None:
-        """Replace a document with an error. `since` is the Unix time of the first consecutive failure."""
-        previous = self._store[key]
-        since = previous["since"] if previous and "error" in previous else time.time()
-        self._store.put(key, {"error": ErrorDocument.from_error(error), "since": since})
 
     def _queue_change(self, change: Change) -> None:
         if change.group and change.name is None:
@@ -213,19 +207,15 @@ class GroupDocuments:
             self._store.remove(f"file/{shared}")
 
     async def _read_status(self) -> None:
-        try:
-            status = await daemon.trackers(self._host)
-        except TrimaranError as error:
-            self._publish_error("trackers", error)
-            raise
-        self._store.put(
-            "trackers", msgspec.to_builtins(msgspec.convert(status, Trackers, from_attributes=True))
-        )
+        health = await check_health(self._host)
+        document = {
+            "summary": health.summary,
+            "problems": health.problems,
+            "cluster": health.cluster,
+            "own_id": health.reader.node_id,
+        }
+        self._store.put("trackers", msgspec.to_builtins(document))
         await asyncio.sleep(STATUS_SECONDS)
-
-    async def _read_rollback_warning(self) -> None:
-        self._store.put("rollback", {"warning": await rollback.rollback_warning(self._host)})
-        await asyncio.sleep(REFRESH_SECONDS)
 
 
 _random = random.Random()  # noqa: S311 - jitter

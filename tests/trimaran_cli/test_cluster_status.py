@@ -10,11 +10,9 @@ import pytest
 from cluster.api.types import NodeView, Status, StatusResponse
 from cluster.client.client import TrackerClient
 from cluster.client.errors import Unavailable
-from trimaran_cli.commands.operating.cluster_status import (
-    ClusterStatus,
-    fetch_status,
-    print_status,
-)
+from cluster.client.health import Reader, diagnose_cluster
+from cluster.client.survey import ClusterStatus, fetch_status
+from trimaran_cli.commands.operating.cluster_status import print_status
 from trimaran_cli.output import Output
 
 
@@ -77,7 +75,8 @@ class Nodes:
         return await self.status()
 
     async def shown(self) -> ClusterStatus:
-        return await fetch_status(cast(TrackerClient, self), node_seconds_max=1.0)
+        status = await fetch_status(cast(TrackerClient, self), node_seconds_max=1.0)
+        return msgspec.structs.replace(status, problems=diagnose_cluster(status, Reader(is_operator=True)))
 
 
 async def document(count: int, **reasons: str) -> Any:
@@ -89,8 +88,15 @@ async def test_each_node_reports_its_version_and_readiness(capsys: pytest.Captur
     status = await nodes.shown()
     print_status(Output(), status)
     lines = capsys.readouterr().out.splitlines()
-    assert lines[-2:] == ["n2: disk full", "n3: no connection"]
-    rows = [line.split(maxsplit=6) for line in lines[-5:-2]]
+    assert lines[-6:] == [
+        "The tracker on the server n2 ran out of disk space, so sync has stopped.",
+        "  Free up space on that disk.",
+        "  n2: disk full.",
+        "The tracker on the server n3 cannot be reached, so sync has stopped.",
+        "  Start the tracker, or check its network.",
+        "  n3: no connection.",
+    ]
+    rows = [line.split(maxsplit=6) for line in lines[-9:-6]]
     assert rows[0][2:] == ["leader", "1.2", "7", "0", "ready"]
     assert rows[1][2:] == ["follower", "1.2", "7", "0", "NOT READY"]
     assert rows[2][2:] == ["unknown", "-", "-", "-", "UNREACHABLE"]
@@ -116,6 +122,9 @@ async def test_each_node_reports_its_version_and_readiness(capsys: pytest.Captur
         "disk": None,
         "is_in_home": False,
         "is_indirect": False,
+        "user": "",
+        "device": "",
+        "machine": "",
     }
 
 
@@ -178,8 +187,11 @@ async def test_an_outage_fits_a_terminal_of_80_columns(
 
 
 @pytest.mark.parametrize(("place", "works"), [("in a cafe", True), ("down", False)])
-async def test_a_tracker_in_a_home_works_if_the_others_are_connected_to_it(place: str, works: bool) -> None:
+@pytest.mark.parametrize("are_in_homes", [True, False])
+async def test_a_tracker_works_if_the_others_are_connected_to_it(
+    place: str, works: bool, are_in_homes: bool
+) -> None:
     nodes = Nodes(3, n3=place)
-    nodes.are_in_homes = True
+    nodes.are_in_homes = are_in_homes
     status = await nodes.shown()
     assert (status.nodes[2].ready, status.nodes[2].is_indirect, status.tolerates_one_failure) == (works,) * 3

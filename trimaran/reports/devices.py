@@ -10,7 +10,7 @@ from typing import Literal
 from trimaran.releases import SILENT_VERSION
 from trimaran.structs import FrozenStruct
 
-from .common import JoinRole, NetworkPath, Role
+from .common import Diagnosis, JoinRole, NetworkPath, Role
 from .files import (
     SharedFile,
 )
@@ -145,6 +145,7 @@ class NetworkCheck(FrozenStruct):
     target: str  # A tracker's URL, or USER/PEER_ID with an abbreviated id.
     is_reachable: bool
     steps: list[NetworkStep]
+    problems: list[Diagnosis] = []  # As in `Status`. Only the first check of a list has them.
 
 
 class Status(FrozenStruct):
@@ -180,12 +181,13 @@ class Status(FrozenStruct):
     redundancy: list[RedundancyStatus] = []
     key_warnings: list[str] = []  # Describes access keys that have expired or expire soon.
     tracker_reached_at: str | None = None  # When another member last reached this home's tracker.
-    own_tracker: str = ""  # Describes whether members can reach this home's tracker.
+    own_tracker: str = ""  # Says that this home runs a tracker, and when members last reached it.
     synced_folders: list[SyncFolder] = []  # The synced folders, with their failed hooks and skipped shares.
     daemon_problems: list[str] = []  # Describes the parts of the daemon that are failing or stalled now.
     version: str = SILENT_VERSION  # The release that the daemon runs, which may be later than the client's.
     # The former members of your first 50 groups who still control the cluster.
     former_controllers: list[Controller] = []
+    problems: list[Diagnosis] = []  # Those that stop sync come first.
 
 
 class DaemonTask(FrozenStruct):

@@ -5,12 +5,15 @@ The status "unwanted" means that the device's options exclude the share. A size 
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final, Literal
+
+import msgspec
 
 from trimaran.hints import command_line, shell_line
 from trimaran.structs import FrozenStruct
 
-from .common import Device
+from .common import Device, Diagnosis
 from .transfers import (
     Conflict,
     SyncState,
@@ -223,6 +226,12 @@ class SyncFolder(FolderOptions, FolderKind):
     unlisted_reason: str = ""  # Why `rollout` does not list this device.
     # The space that the history of all folders may take on this device. Set only by `sync.add`.
     history_budget_bytes: int = 0
+
+    def given(self, problems: Iterable[Diagnosis]) -> SyncFolder:
+        """Return this report, as offline instead of up to date if one of the problems stops sync."""
+        if self.sync_state is SyncState.UP_TO_DATE and any(problem.stops_sync for problem in problems):
+            return msgspec.structs.replace(self, sync_state=SyncState.OFFLINE)
+        return self
 
 
 class DeviceSyncStatus(Device):

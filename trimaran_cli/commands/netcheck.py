@@ -25,7 +25,9 @@ def netcheck(peer: str = "", /, *, common: CommonOptions = DEFAULTS) -> int:
         peer: A user, whose devices are tested, or the start of a peer id.
     """
     checks = common.client.netcheck(peer)
-    common.output.result(checks, [line for check in checks for line in _lines(check)])
+    lines = [line for check in checks for line in _lines(check)]
+    lines += [f"{problem.cause} {problem.remedy}" for check in checks for problem in check.problems]
+    common.output.result(checks, lines)
     reached_kinds = {check.kind for check in checks if check.is_reachable}
     return 0 if reached_kinds == {check.kind for check in checks} else Exit.CLUSTER_UNAVAILABLE
 

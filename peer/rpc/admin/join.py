@@ -18,7 +18,6 @@ from typing import Final
 import msgspec
 
 from cluster.api.invite_links import InviteLink, parse_invite_link
-from cluster.api.tracker_health import describe_tracker_health
 from cluster.api.types import StatusResponse
 from cluster.client.errors import TrackerError
 from cluster.node.config import load_config
@@ -27,6 +26,7 @@ from peer.home.account import signed_in, stored_sign_in, tracker_client
 from peer.home.group_routes import add_group_route, forget_group
 from peer.rpc.admin.accounts import run_tracker_for_sign_in
 from peer.rpc.admin.daemon import TRACKER_SECONDS_MAX, warn_unused_name
+from peer.rpc.admin.health import check_trackers
 from peer.rpc.admin.redemption import matches_ca_pin, redeem_invite, refresh_ca
 from peer.rpc.host import Host, Port, call_daemon, handles
 from trimaran.client import Client
@@ -194,10 +194,11 @@ async def _wait_for_new_tracker(options: HomeOptions) -> NewTracker:
                     await asyncio.sleep(POLL_SECONDS)
                     with suppress(TrackerError):
                         status = await client.status(at=tracker_loopback_url(config))
+        health = await check_trackers(client, options)
     return NewTracker(
         tracker=config.node_id,
         address=config.http,
         raft=str(config.raft),
         admitted=status is not None and status.ready,
-        health=describe_tracker_health(status.nodes) if status else "",
+        health=health.summary if status else "",
     )

@@ -1,4 +1,4 @@
-"""The `netcheck` RPC handler, and its summary for `status`."""
+"""The `netcheck` RPC handler."""
 
 from __future__ import annotations
 
@@ -9,25 +9,19 @@ from typing import Final
 from msgspec.structs import replace
 
 from cluster.api import types as t
-from cluster.client.diagnosis import describe_failure
 from peer.errors import translated_errors
 from peer.home.account import signed_in_user
-from peer.home.home import load_cluster
+from peer.rpc.admin.health import check_health
 from peer.rpc.host import Host, handles
 from peer.session.engine import Engine
 from peer.swarm.dialer import Call, Endpoint, Route
-from state_machine.schema.names import is_key_user
 from trimaran.client import Client
 from trimaran.errors import NotFoundError
 from trimaran.formatting import format_names
 from trimaran.hints import command_line
-from trimaran.home import has_tracker
-from trimaran.network.addresses import is_private_url
-from trimaran.network.own_addresses import local_ip_addresses
 from trimaran.reports import NetworkCheck, NetworkPath, NetworkStep
 
 STEP_SECONDS: Final = 5.0
-STATUS_STEP_SECONDS: Final = 2.0
 _RELAY_HINT: Final = (
     "Others can download from it only if they can connect directly. "
     "If this network allows only TLS, the tracker must run Trimaran 1.1 or later."
@@ -40,8 +34,9 @@ DEVICES_MAX: Final = 8  # An access key can have thousands.
 async def netcheck(host: Host, peer: str) -> list[NetworkCheck]:
     with translated_errors():
         async with host.trackers() as client:
-            checks = await client.diagnose(STEP_SECONDS)
+            checks, health = await asyncio.gather(client.diagnose(STEP_SECONDS), check_health(host))
     checks.sort(key=lambda check: not check.is_reachable)
+    checks[0] = replace(checks[0], problems=health.problems)
     tests = []
     if peer:
         engine = await host.engine()
@@ -119,42 +114,4 @@ async def _check_peer(engine: Engine, group: str, peer: t.SwarmPeer) -> NetworkC
         target=f"{peer.user}/{peer.peer_id[:12]}",
         is_reachable=any(step.is_ok for step in steps),
         steps=steps,
-    )
-
-
-async def explain_outage(host: Host, user: str) -> str:
-    """Say why no tracker has responded and what to do, in whole sentences."""
-    home = host.options.home_folder
-    async with host.trackers() as client:
-        checks = await client.diagnose(STATUS_STEP_SECONDS)
-    if reachable := next((check for check in checks if check.is_reachable), None):
-        hints = (step.hint for step in reachable.steps if step.hint)
-        return " ".join(["A tracker accepts connections, but has not responded in time.", *hints])
-    # Old addresses fail early, so the attempt that got furthest says the most.
-    cluster = load_cluster(home)
-    current_urls = cluster.node_urls if cluster else ()
-    furthest = max(
-        checks,
-        key=lambda check: (
-            sum(step.is_ok for step in check.steps),
-            not is_private_url(check.target),
-            check.target in current_urls,
-        ),
-    )
-    cause = describe_failure(furthest)
-    if any(step.name not in ("name", "TCP") for step in furthest.steps):
-        return cause
-    if has_tracker(home):
-        return f"Start this device's tracker: {command_line('start')}"
-    if not await asyncio.to_thread(local_ip_addresses):
-        return cause
-    if is_key_user(user):
-        return f"{cause} If the trackers have moved, set TRIMARAN_TRACKERS."
-    if cluster is not None and cluster.is_in_a_home:
-        return (
-            "The tracker runs on a member's device, which may be offline or in another network. "
-            f"{cause} If it has a new address, ask its owner for a new invite and run: {command_line('join')}"
-        )
-    return (
-        f"{cause} If the trackers have moved, ask an admin for a new invite and run: {command_line('join')}"
     )

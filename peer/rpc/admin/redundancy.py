@@ -15,18 +15,19 @@ from urllib.parse import urlsplit
 import msgspec
 
 from cluster.api import types as t
-from cluster.api.tracker_health import only_public_tracker
-from peer.home.home import load_cluster
+from cluster.client.health import Location, Reader, diagnose_cluster, name_trackers, working_voters
+from cluster.client.survey import ClusterStatus, NodeStatus, fetch_status
+from peer.embedded_tracker.node import tracker_node_id
 from peer.rpc.admin.replication import device_label, device_name
 from peer.rpc.host import Host, handles
+from state_machine.schema.names import is_key_user
 from state_machine.schema.views import ShareAtRisk
 from trimaran import reports as r
 from trimaran.errors import (
     TrimaranError,
 )
-from trimaran.formatting import format_count, format_names
-from trimaran.hints import command_line
-from trimaran.home import has_tracker
+from trimaran.formatting import format_count, format_names, printable
+from trimaran.hints import SWITCH_LABEL, command_line
 from trimaran.rpc.replicas import Replicas
 from trimaran.system.features import add_replica_command
 
@@ -45,42 +46,26 @@ class _Fault(NamedTuple):
     is_degraded: bool = False  # Whether the trackers are already making up for one that is offline.
 
 
-async def tracker_redundancy_problem(host: Host, nodes: list[t.NodeView]) -> _Fault | None:
+def tracker_redundancy_problem(cluster: ClusterStatus, reader: Reader) -> _Fault | None:
     """Return why the trackers would lose their majority if one device failed, or None if they would keep it."""
-    voters = [node for node in nodes if node.role not in ("learner", "removed")]
-    running = [node for node in voters if node.reachable and node.disk != "stalled"]
-    devices = await _devices_of(host, running)
+    voters, running = [node for node in cluster.nodes if node.is_voter], working_voters(cluster)
+    devices = _devices_of(running)
     busiest = max(devices, key=devices.count, default="")
     colocated = [node for node, device in zip(running, devices, strict=True) if device == busiest]
     if len(running) - len(colocated) > len(voters) // 2:
-        return _connectivity_problem(running)
-    has_own = await asyncio.to_thread(has_tracker, host.options.home_folder)
-    where = "" if has_own else " on a device with a tracker"
+        return _connectivity_problem(cluster, reader)
+    where = "" if reader.node_id else " on a device with a tracker"
     invite = command_line("invite create", tracker=True)
-    cluster = await asyncio.to_thread(load_cluster, host.options.home_folder)
-    is_on_devices = has_own or (cluster is not None and cluster.is_in_a_home)
-    if offline := next((node for node in voters if not node.reachable), None):
-        if is_on_devices:
-            lost = command_line("device lost", "USER/DEVICE")
-            return _Fault(
-                f"tracker {offline.id} is offline already",
-                f"Sync continues without it. Redundancy returns when it is back. Only if it is permanently lost, run{where}: {lost}",
-                is_degraded=True,
-            )
-        return _Fault(
-            f"tracker {offline.id} at {_host_of(offline)} is offline already",
-            f"Sync continues without it. Start it. If it is permanently lost, run `{command_line('cluster remove', offline.id)}`{where} and invite a new one: {invite}",
-            is_degraded=True,
+    if failed := next((node for node in voters if node not in running), None):
+        problem = next(
+            problem for problem in diagnose_cluster(cluster, reader) if failed.id in problem.trackers
         )
-    if stalled := next((node for node in voters if node.disk == "stalled"), None):
-        return _Fault(
-            f"the disk of tracker {stalled.id} at {_host_of(stalled)} is stalled", "Check that disk."
-        )
+        return _Fault(f"{problem.cause[0].lower()}{problem.cause[1:-1]}", problem.remedy, is_degraded=True)
     if len(voters) < 3:
         return _Fault(
-            f"that needs a tracker on 3 devices, and the cluster has {len(voters)}",
+            f"that needs a tracker on 3 devices, and the team has {len(voters)}",
             f"Add one{where}: {invite}",
-            missing_trackers=3 - len(voters) if is_on_devices else 0,
+            missing_trackers=3 - len(voters) if any(node.is_in_home for node in voters) else 0,
         )
     spare = min(reversed(colocated), key=lambda node: node.role == "leader")  # The leader cannot be removed.
     return _Fault(
@@ -89,43 +74,38 @@ async def tracker_redundancy_problem(host: Host, nodes: list[t.NodeView]) -> _Fa
     )
 
 
-def _connectivity_problem(running: list[t.NodeView]) -> _Fault | None:
-    if (public := only_public_tracker(running)) is None:
+def _connectivity_problem(cluster: ClusterStatus, reader: Reader) -> _Fault | None:
+    public = [Location.of(node) for node in cluster.nodes if node.id == cluster.only_public_node]
+    if not public:
         return None
     return _Fault(
-        f"only tracker {public.id} accepts connections from other networks, so the others cannot connect without it",
-        f"On another device with a tracker, turn on “Allow connections from other networks”, or run: {command_line('config', 'map_port', 'true')}",
+        f"only {name_trackers(public, reader)} accepts connections from other networks, so the others cannot connect without it",
+        f"On another device with a tracker, turn on “{SWITCH_LABEL}”, or run: {command_line('config', 'map_port', 'true')}",
     )
 
 
-async def _devices_of(host: Host, nodes: list[t.NodeView]) -> list[str]:
+def _devices_of(nodes: list[NodeStatus]) -> list[str]:
     """Return the machine id of each node. A server that reports none is identified by the host in its address."""
-
-    async def machine_of(node: t.NodeView) -> str:
-        # Many homes have the same address, and some accept no connections.
-        if node.machine or node.addresses != []:
-            return node.machine or node.id
-        status = await client.probe(node.address, NODE_SECONDS_MAX)
-        return status.machine if status is not None and status.node == node.id else ""
-
-    async with host.trackers() as client:
-        machines = await asyncio.gather(*map(machine_of, nodes))
-    pairs = list(zip(map(_host_of, nodes), machines, strict=True))
-    at_host = {address: machine for address, machine in pairs if machine}
-    return [machine or at_host.get(address, address) for address, machine in pairs]
-
-
-def _host_of(node: t.NodeView) -> str:
-    return urlsplit(node.address).hostname or node.address
+    # Many homes have the same address.
+    hosts = [node.id if node.is_in_home else urlsplit(node.address).hostname or node.id for node in nodes]
+    at_host = {host: node.machine for host, node in zip(hosts, nodes, strict=True) if node.machine}
+    return [node.machine or at_host.get(host, host) for host, node in zip(hosts, nodes, strict=True)]
 
 
 @handles(Replicas.redundancy)
 async def group_redundancy(host: Host, group: str) -> r.RedundancyStatus:
+    risk = await host.read(t.ShowRisk(group), timeout_seconds=RISK_SECONDS_MAX)
+    folders = await (await host.current_session()).synced_folders()
+    return await _redundancy(host, group, risk, await read_tracker_redundancy(host), folders)
+
+
+async def read_tracker_redundancy(host: Host) -> _Fault | None:
+    """Ask the trackers, and return their `tracker_redundancy_problem`. Raises `TrimaranError`."""
+    node_id = await asyncio.to_thread(tracker_node_id, host.options.home_folder)
     async with host.account() as account:
         trackers = account.trackers.with_timeout(RISK_SECONDS_MAX)
-        nodes, risk = (await trackers.status()).nodes, await trackers.show_risk(group)
-    folders = await (await host.current_session()).synced_folders()
-    return _redundancy(host, group, risk, await tracker_redundancy_problem(host, nodes), folders)
+        cluster = await fetch_status(trackers, node_seconds_max=NODE_SECONDS_MAX)
+    return tracker_redundancy_problem(cluster, Reader(account.user, node_id))
 
 
 async def redundancy_by_group(
@@ -138,18 +118,18 @@ async def redundancy_by_group(
         async with host.account() as account:
             for group in names[:GROUPS_CHECKED_MAX]:
                 risk = await account.trackers.with_timeout(RISK_SECONDS_MAX).show_risk(group)
-                found.append(_redundancy(host, group, risk, of_trackers, folders))
+                found.append(await _redundancy(host, group, risk, of_trackers, folders))
     return found
 
 
-def _redundancy(
+async def _redundancy(
     host: Host, group: str, risk: t.RiskResponse, of_trackers: _Fault | None, folders: list[r.SyncFolder]
 ) -> r.RedundancyStatus:
     missing_trackers = of_trackers.missing_trackers if of_trackers is not None else 0
     if of_trackers is not None and missing_trackers:
         of_trackers = of_trackers._replace(fix=_add_tracker_hint(group, risk, missing_trackers))
     which = "one more" if of_trackers is not None and of_trackers.is_degraded else "a"
-    durability = _durability(group, risk, folders)
+    durability = await _durability(host, group, risk, folders)
     if missing_trackers == 2 and durability.answer == "yes":
         reason = (
             "they are on at least two devices, but the lists of members and versions "
@@ -178,7 +158,9 @@ def _answer(question: str, fault: _Fault | None) -> r.SafetyAnswer:
     return r.SafetyAnswer(question=question, answer="no", reason=fault.reason, next_step=fault.fix)
 
 
-def _durability(group: str, risk: t.RiskResponse, folders: list[r.SyncFolder]) -> r.SafetyAnswer:
+async def _durability(
+    host: Host, group: str, risk: t.RiskResponse, folders: list[r.SyncFolder]
+) -> r.SafetyAnswer:
     question = f"Are the files of {group} safe if a device is lost?"
     for folder in folders:
         # The trackers know nothing of unpublished changes. In the other states, those are about to be published.
@@ -202,10 +184,24 @@ def _durability(group: str, risk: t.RiskResponse, folders: list[r.SyncFolder]) -
         others = format_count(share.copies.uncounted, "device")
         reason = f"{share.name} is on {others} of readers or servers, which Trimaran cannot verify"
         return r.SafetyAnswer(question=question, answer="probably", reason=reason)
-    fault = _copy_problem(group, share)
+    fault = await _failed_download(host, group, share) or _copy_problem(group, share)
     if risk.at_risk > 1:
         fault = fault._replace(reason=f"{fault.reason} ({risk.at_risk} files and folders are at risk)")
     return _answer(question, fault)
+
+
+async def _failed_download(host: Host, group: str, share: ShareAtRisk) -> _Fault | None:
+    """Return why an online device that syncs a share cannot download it, if there is such a device."""
+    if all(holder.offline_since for holder in share.holders):
+        return None  # Then every download fails, and the cause is not on the downloading device.
+    response = await host.read(t.ShowRollout(group, share.name), timeout_seconds=RISK_SECONDS_MAX)
+    for device in response.rollout.devices:
+        if device.sync_status == "failed" and device.reason and not is_key_user(device.user):
+            return _Fault(
+                f"{device_name(device)} lacks the latest changes to {share.name}: {printable(device.reason)}",
+                f"Open Trimaran on {device_name(device)} to see what it needs.",
+            )
+    return None
 
 
 def _copy_problem(group: str, share: ShareAtRisk) -> _Fault:

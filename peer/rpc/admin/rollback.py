@@ -1,4 +1,4 @@
-"""The warning that `status` and the web UI show after the trackers have gone back in time."""
+"""The diagnosis after the trackers have gone back in time."""
 
 from __future__ import annotations
 
@@ -11,23 +11,28 @@ from trimaran.errors import TrimaranError
 from trimaran.formatting import format_time
 from trimaran.hints import command_line
 from trimaran.home import has_tracker
+from trimaran.reports import Diagnosis
 
 RESPONSE_SECONDS_MAX: Final = 3.0
 
 
-async def rollback_warning(host: Host) -> str | None:
-    """Return the warning, or None if there is none. Raises `TrimaranError` if the trackers cannot be asked."""
+async def rollback_problem(host: Host) -> Diagnosis | None:
+    """Return the diagnosis, or None if there is none. Raises `TrimaranError` if the trackers cannot be asked."""
     try:
         response = await host.read(t.Whoami(), timeout_seconds=RESPONSE_SECONDS_MAX)
     except TrimaranError as error:
         if error.code != ROLLED_BACK.code:
             raise
-        return f"{error.message} Syncing has stopped, and the files here are kept. {error.hint}"
+        details = ["Syncing has stopped, and the files here are kept."]
+        return Diagnosis(
+            code=ROLLED_BACK.code, cause=error.message, remedy=error.hint, stops_sync=True, details=details
+        )
     if response.unconfirmed_rollback_at is None:
         return None
     request = "Review" if has_tracker(host.options.home_folder) else "The tracker's owner must review"
-    return (
-        f"On {format_time(response.unconfirmed_rollback_at)}, the tracker was found to have gone back in time. "
-        f"Removed members, devices and access keys may be back. {request} who has access: "
-        f"{command_line('cluster confirm-access')}"
+    return Diagnosis(
+        code=ROLLED_BACK.code,
+        cause=f"On {format_time(response.unconfirmed_rollback_at)}, the tracker was found to have gone back in time, so "
+        "removed members and devices may be back.",
+        remedy=f"{request} who has access: {command_line('cluster confirm-access')}",
     )

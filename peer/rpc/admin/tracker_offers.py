@@ -23,7 +23,7 @@ from peer.errors import as_sentence, translated_errors
 from peer.home.account import signed_in_user, tracker_client
 from peer.rpc.admin import config
 from peer.rpc.admin.groups import list_groups
-from peer.rpc.admin.redundancy import tracker_redundancy_problem
+from peer.rpc.admin.redundancy import read_tracker_redundancy
 from peer.rpc.admin.replication import device_label, device_name
 from peer.rpc.host import Host, call_daemon, handles
 from state_machine import commands as c
@@ -284,8 +284,7 @@ async def pending_approvals(host: Host, group: str, role: str | None) -> list[st
     offers = [offer for offer in listed.tracker_offers if is_operator and not offer.is_approved]
     if offers:
         # A member must not be able to prompt an operator for the CA's key when no tracker is needed.
-        async with host.account() as account:
-            problem = await tracker_redundancy_problem(host, (await account.trackers.status()).nodes)
+        problem = await read_tracker_redundancy(host)
         if problem is not None and problem.missing_trackers:
             sentences += [f"{device_name(offer)} offers to keep {group} online." for offer in offers]
     return sentences

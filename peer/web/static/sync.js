@@ -37,7 +37,7 @@ const STATES = {
   waiting: { tone: "waiting", icon: "clock", text: "Waiting" },
   syncing: { tone: "moving", icon: "sync", text: "Syncing…" },
   sending: { tone: "moving", icon: "up", text: "Sending" },
-  unsent: { tone: "", icon: "clock", text: "Others are offline" },
+  unsent: { tone: "", icon: "clock", text: "Changes not delivered" },
   partial: { tone: "waiting", icon: "warning", text: "Some files not synced" },
   unshared: { tone: "waiting", icon: "warning", text: "Some files not shared" },
   skipped: { tone: "", icon: "close", text: "Not synced" },

@@ -2,10 +2,10 @@
 
 import { html, useState } from "/preact.js";
 import { callAction, quit, withHints } from "/api.js";
-import { Advanced, ErrorNote, SafeName, showPrompt, useAction } from "/components.js";
+import { Advanced, ErrorNote, SafeName, highlightCommands, showPrompt, useAction } from "/components.js";
 import { Details } from "/details.js";
 import { Devices } from "/devices.js";
-import { pluralize } from "/format.js";
+import { formatDevice, pluralize } from "/format.js";
 import { NetworkSwitch } from "/network.js";
 import { formatUser } from "/roles.js";
 import { useQuery } from "/queries.js";
@@ -86,58 +86,39 @@ export function Transfers({ rows, groups, fileOf, localOf, me }) {
     }`;
 }
 
-function nodeStatus(node, leader) {
+function nodeStatus(node) {
   if (!node.reachable) {
-    return "Offline";
+    return "Unreachable";
   }
-  if (node.disk === "stalled") {
-    return "Disk stalled";
-  }
-  if (node === leader) {
-    return "Leader";
-  }
-  return { learner: "Joining", candidate: "Candidate" }[node.role] ?? "Follower";
+  return node.ready ? "Online" : `Not ready: ${node.reason}`;
 }
 
-/** The committed log entries that a node has yet to apply. An index of 0 is unknown. */
-const replicationLag = (node, leader) =>
-  leader?.committed && node.applied
-    ? pluralize(Math.max(0, leader.committed - node.applied), "entry", "entries")
-    : "–";
-
-/** What the state of the trackers means for the user. */
-function outlook({ quorum, nodes }) {
-  if (!quorum) {
-    return "Changes must wait until a majority is online. Downloads continue.";
-  }
-  const voters = nodes.filter((node) => !["learner", "removed"].includes(node.role));
-  const working = voters.filter((node) => node.reachable && node.disk !== "stalled");
-  return working.length - 1 > voters.length / 2
-    ? "Sync works, and continues if one of them goes offline."
-    : "Sync works, but pauses if one more goes offline.";
-}
-
+/** The page for those who run trackers. `trackers` is the document of that name. */
 export function Trackers({ trackers }) {
-  const nodes = trackers?.nodes ?? [];
-  const reached = nodes.filter((node) => node.reachable).length;
-  const leader = trackers?.quorum && nodes.find((node) => node.id === trackers.leader && node.reachable);
-  const summary = `${reached} of ${pluralize(nodes.length, "tracker")} online.`;
+  const { summary, problems = [], cluster, own_id } = trackers ?? {};
+  const nodeRow = (node) => html`<tr key=${node.id}>
+    <td>${node.user ? formatDevice(node) : node.id}${node.id === own_id && " (this device)"}</td>
+    <td class=${`state ${node.ready ? "" : "bad"}`}>${nodeStatus(node)}</td>
+    <td class="quiet wide-only">${node.address}</td>
+    <td class="quiet wide-only">${node.role ?? "–"}</td>
+    <td class="number wide-only">${node.lag === null ? "–" : pluralize(node.lag, "entry", "entries")}</td></tr>`;
   return html`<div class="title"><h1>Trackers</h1></div>
-    <p class="quiet">Trackers store group membership and file metadata.
-      ${" "}File content goes directly between devices.</p>
+    <p class="quiet">Trackers record who is in each group, and which version of each file is the latest.
+      ${" "}The files themselves go directly between devices.</p>
+    ${problems.map(
+      (problem) => html`<div class="note waiting" key=${problem.cause}><div class="grow">
+        <strong>${problem.cause}</strong><div>${highlightCommands(problem.remedy)}</div>
+        ${problem.details.map((line) => html`<div class="quiet">${highlightCommands(line)}</div>`)}</div></div>`,
+    )}
     ${!trackers && html`<p class="quiet">Loading…</p>`}
-    ${trackers?.error && html`<${ErrorNote} error=${trackers.error}/>`}
     ${
-      nodes.length > 0 &&
+      cluster &&
       html`<section class="card">
-      <p role="status">${summary} <strong>${outlook(trackers)}</strong></p>
-      <table class="list"><thead><tr><th>Tracker</th><th class="wide-only">Address</th><th>Status</th><th class="number" title="Committed log entries that the tracker has yet to apply">Lag</th></tr></thead>
-        <tbody>${nodes.map((node) => {
-          return html`<tr key=${node.id}><td>${node.id}</td><td class="quiet wide-only">${node.address}</td>
-          <td class=${`state ${node.reachable && node.disk !== "stalled" ? "" : "bad"}`}>${nodeStatus(node, leader)}</td>
-          <td class="number">${replicationLag(node, leader)}</td></tr>`;
-        })}</tbody></table>
-      <p class="quiet">${leader ? `Raft: ${leader.id} leads term ${trackers.term}.` : `Raft: term ${trackers.term} has no leader.`}</p></section>`
+      <p role="status"><strong>${summary}.</strong></p>
+      <table class="list"><thead><tr><th>Runs on</th><th>Status</th><th class="wide-only">Address</th><th class="wide-only">Role</th>
+        <th class="number wide-only" title="Committed log entries that the tracker has yet to apply">Lag</th></tr></thead>
+        <tbody>${cluster.nodes.map(nodeRow)}</tbody></table>
+      <p class="quiet">${cluster.leader ? `Raft: ${cluster.leader} leads term ${cluster.term}.` : `Raft: term ${cluster.term} has no leader.`}</p></section>`
     }`;
 }
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import html
 import logging
 import os
 import shutil
@@ -187,7 +188,9 @@ async def test_stuck_sync_is_reported_once_the_desktop_is_ready(
     write(tmp_path / "site", a="one and two")
     await until(lambda: "Notification failed" in caplog.text)
     await desktop.bus.request_name(SERVICE)
-    await desktop.until_shown("site is not in sync")
+    await desktop.until_shown("cannot be reached, so sync has stopped")
+    [problem] = (await ana.call(lambda client: client.status())).problems
+    assert html.unescape(desktop.bodies[-1]) == f"{problem.cause} {problem.remedy}"
 
 
 async def test_a_service_that_starts_before_the_desktop_finds_it(

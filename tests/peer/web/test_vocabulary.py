@@ -118,6 +118,4 @@ async def test_a_newcomer_meets_no_technical_terms(browser: Browser, tmp_path: P
             person.run("stop")
 
     assert {"Welcome to Trimaran", "Keep ben's"} <= lines, "the text of both origins was recorded"
-    # This reason is the only text that still has such a term.
-    lines.discard("No: that needs a tracker on 3 devices, and the cluster has 1.")
     assert sorted(line for line in lines if AVOIDED.search(line.strip())) == []

@@ -17,11 +17,12 @@ from cyclopts import App, Parameter
 
 from cluster.client import ca_rotation
 from cluster.client.client import TrackerClient
-from cluster.client.errors import TrackerError, Unavailable
+from cluster.client.errors import TrackerError
 from cluster.node.data_folder import DataFolder
 from cluster.node.recovery.saved_snapshots import PASSPHRASE_VARIABLE, SUFFIX, remove_older, save_snapshot
 from cluster.node.recovery.saved_state import read_snapshot, snapshot_summary
 from peer.home.account import tracker_client
+from peer.rpc.admin.health import check_trackers
 from state_machine.commands.users import QuotaValue, Registration
 from state_machine.limits import Quota
 from state_machine.schema.timestamps import rfc3339
@@ -39,12 +40,13 @@ from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.operator_access import (
     operator_client,
     operator_folder,
+    remembered_node_certificate,
     with_remembered_cluster,
 )
-from trimaran_cli.output import Output
+from trimaran_cli.output import Output, problem_lines
 
 from . import cluster_operator, cluster_user
-from .cluster_status import fetch_status, print_status, with_home_login
+from .cluster_status import print_status
 
 app = App(name="cluster", help="Show the state of the cluster, and manage it as an operator.")
 app.command(cluster_user.app)
@@ -78,21 +80,30 @@ async def status(*, watch: bool = False, count: int = 0, common: CommonOptions =
 
 async def _poll_status(common: CommonOptions, *, watch: bool, count: int) -> int:
     out = common.output
-    # What the previous poll saw: a summary of the status, or the code of its error. Only changes are printed.
+    # What the previous poll saw: a summary of the status, or the code of its outage. Only changes are printed.
     last_seen: object = None
     printed = 0
-    async with tracker_client(with_remembered_cluster(common)) as anonymous:
-        client = with_home_login(anonymous, common)
+    options = with_remembered_cluster(common)
+    # On a node's own machine, its certificate also shows what only operators may see.
+    certificate = None if common.tracker_urls else remembered_node_certificate(common)
+    async with tracker_client(options, certificate=certificate) as client:
         while True:
-            try:
-                current = await fetch_status(client, node_seconds_max=1.0 if watch else 2.0)
-            except TrackerError as error:
+            health = await check_trackers(
+                client, options, is_operator=certificate is not None, node_seconds=1.0 if watch else 2.0
+            )
+            if (current := health.cluster) is None:
+                outage = health.problems[0]
                 if not printed:  # An outage ends the command only on the first poll.
-                    raise _explain_outage(error) from None
-                if last_seen != error.code:
+                    raise UnavailableError(
+                        outage.cause,
+                        code="cluster-unavailable",
+                        hint=outage.remedy,
+                        details=tuple(outage.details),
+                    )
+                if last_seen != outage.code:
                     out.clear_screen()
-                    out.note(f"No node is reachable: {error.message}")
-                last_seen = error.code
+                    out.note(*problem_lines(outage))
+                last_seen = outage.code
             else:
                 nodes = [(node.id, node.role, node.reason, node.disk) for node in current.nodes]
                 seen = current.quorum, current.leader, current.term, nodes
@@ -107,19 +118,6 @@ async def _poll_status(common: CommonOptions, *, watch: bool, count: int) -> int
                 if not watch or printed == count:
                     return Exit.DONE if current.quorum else Exit.CLUSTER_UNAVAILABLE
             await asyncio.sleep(WATCH_INTERVAL_SECONDS)
-
-
-def _explain_outage(error: TrackerError) -> Exception:
-    """Rewrite an outage with one line for each node, and without the usual hint to run `cluster status`."""
-    if not isinstance(error, Unavailable) or error.code != "cluster-unavailable":
-        return error
-    return UnavailableError(
-        "No tracker is reachable.",
-        code=error.code,
-        details=tuple(f"{url}: {reason}" for url, reason in error.reasons.items()),
-        hint="The trackers may be offline or on another network. If they have moved, ask for a new invite and use it "
-        f"with `{command_line('join')}`. If you run a tracker, start it: {command_line('tracker run', data_dir='DIR')}",
-    )
 
 
 @app.command

@@ -15,9 +15,10 @@ from typing import Annotated, Final
 
 from cyclopts import Parameter
 
-from cluster.api.tracker_health import FORMER_CA
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
+from cluster.client.health import CLOCK_ERROR_MS_MAX, FORMER_CA, SPACE_LOW, Reader, diagnose_cluster
+from cluster.client.survey import ClusterStatus, fetch_status
 from cluster.node.config import NodeConfig, host_port, load_config
 from cluster.node.data_folder import ClusterIdentity, DataFolder
 from cluster.node.errors import ConfigError, NodeConflictError, NodeError
@@ -36,11 +37,11 @@ from trimaran.home import expand_path, recorded_data_folder
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.operator_access import with_cluster_of
 
-from .cluster_status import REPLACE, SLOW_DISK, ClusterStatus, fetch_status
+from .cluster_status import REPLACE
 
 _SNAPSHOT_DAYS: Final = 2  # An older last snapshot causes a warning.
-_CLOCK_MS: Final = 5_000  # The largest tolerated clock skew.
 _CONNECT_SECONDS: Final = 3.0
+_FIRST_RESPONSE_SECONDS: Final = 5.0
 
 
 async def doctor(
@@ -155,7 +156,9 @@ async def _check_cluster(common: CommonOptions, config: NodeConfig, now: datetim
     node = config.folder
     async with tracker_client(common, certificate=(node.certificate, node.key)) as client:
         try:
-            status = await fetch_status(client, node_seconds_max=_CONNECT_SECONDS)
+            status = await fetch_status(
+                client.with_timeout(_FIRST_RESPONSE_SECONDS), node_seconds_max=_CONNECT_SECONDS
+            )
         except TrackerError as error:
             hint = f"Start the nodes: {command_line('tracker run', data_dir='DIR')}"
             return [Finding("nodes", Severity.BROKEN, error.message, hint)]
@@ -170,32 +173,31 @@ async def _check_cluster(common: CommonOptions, config: NodeConfig, now: datetim
 
 
 def _check_status(status: ClusterStatus) -> Iterator[Finding]:
-    troubles = [f"{node.id}: {node.reason}" for node in status.nodes if node.reason]
-    troubles += [f"{node.id}: {SLOW_DISK}" for node in status.nodes if node.disk == "slow"]
-    if not status.quorum:
-        state = Severity.BROKEN
-    else:
-        state = Severity.WARNING if troubles or not status.tolerates_one_failure else Severity.OK
-    all_ready = "the only node is ready" if len(status.nodes) == 1 else f"all {len(status.nodes)} are ready"
-    found = "; ".join(troubles) or all_ready
-    if status.tolerates_one_failure:
-        found += "; one more may fail"
-    advice = "Repair or replace the failed nodes." if troubles or not status.quorum else ""
-    if len(status.nodes) < 3:
-        advice = f"{advice} Run three or five nodes, so that one may fail.".strip()
-    if any(node.reason == FORMER_CA for node in status.nodes):
-        state, advice = Severity.BROKEN, REPLACE
-    yield Finding("nodes", state, found, advice)
+    problems = diagnose_cluster(status, Reader(is_operator=True))
+    for problem in problems:
+        is_broken = problem.stops_sync or problem.code == FORMER_CA
+        name = "space quota" if problem.code == SPACE_LOW else "nodes"
+        found = " ".join([problem.cause, *problem.details[: len(problem.trackers)]])
+        yield Finding(name, Severity.BROKEN if is_broken else Severity.WARNING, found, problem.remedy)
+    if all(problem.code == SPACE_LOW for problem in problems):
+        found = "the only node is ready" if len(status.nodes) == 1 else f"all {len(status.nodes)} are ready"
+        if status.tolerates_one_failure:
+            yield Finding("nodes", Severity.OK, f"{found}; one more may fail")
+        else:
+            advice = "Run three or five nodes, so that one may fail." if len(status.nodes) < 3 else ""
+            yield Finding("nodes", Severity.WARNING, found, advice)
+    if status.space_used_percent is not None and all(problem.code != SPACE_LOW for problem in problems):
+        yield Finding("space quota", Severity.OK, f"{status.space_used_percent} % used")
 
     wrong = max(status.nodes, key=lambda node: abs(node.clock_ahead_ms))
-    if abs(wrong.clock_ahead_ms) > _CLOCK_MS:
+    if abs(wrong.clock_ahead_ms) > CLOCK_ERROR_MS_MAX:
         found = f"the clock of {wrong.id} is wrong by {abs(wrong.clock_ahead_ms) / 1000:.0f} s"
         yield Finding("clocks", Severity.BROKEN, found, "Synchronize it with NTP.")
     elif unreachable := [node.id for node in status.nodes if not node.reachable]:
         advice = f"A node whose clock is far off rejects certificates. See: {command_line('cluster status')}"
         yield Finding("clocks", Severity.WARNING, f"unknown for {', '.join(unreachable)}", advice)
     else:
-        yield Finding("clocks", Severity.OK, f"they differ by less than {_CLOCK_MS // 1000} s")
+        yield Finding("clocks", Severity.OK, f"they differ by less than {CLOCK_ERROR_MS_MAX // 1000} s")
 
     if status.diverged:
         found = f"{', '.join(status.diverged)} does not hold the same data as the other nodes"
@@ -220,7 +222,11 @@ async def _check_addresses(status: ClusterStatus) -> Finding:
     # A node in a home needs no open Raft port.
     raft_addresses = [node.raft for node in status.nodes if not node.is_in_home]
     raft_failures = await asyncio.gather(*map(is_unreachable, raft_addresses))
-    unreachable = [node.address for node in status.nodes if not node.reachable]
+    unreachable = [
+        node.address
+        for node in status.nodes
+        if not node.reachable or (node.is_indirect and not node.is_in_home)
+    ]
     unreachable += compress(raft_addresses, raft_failures)
     broken = [f"{address} is unreachable from here" for address in unreachable]
     broken += [
