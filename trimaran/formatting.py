@@ -5,6 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from datetime import datetime
 
+from trimaran.hints import command_line
+from trimaran.system.features import has_feature
+
 
 def format_size(size_bytes: float) -> str:
     """Format a size with a binary unit, such as `1.4 GiB`."""
@@ -73,3 +76,9 @@ def format_names(names: Sequence[str], shown: int = 3) -> str:
     """Format an abridged list, such as "a, b, c and 4 more"."""
     more = f" and {len(names) - shown} more" if len(names) > shown else ""
     return ", ".join(names[:shown]) + more
+
+
+def add_replica_command(group: str) -> str:
+    """Return the command that adds a replica, to follow a colon. It says where to run it if this system cannot."""
+    command = command_line("replica add", group)
+    return command if has_feature("replicas") else f"on a Linux device, run {command}"

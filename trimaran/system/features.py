@@ -6,7 +6,6 @@ import sys
 from typing import Final, Literal, TypeAlias
 
 from trimaran.errors import usage_error
-from trimaran.hints import command_line
 
 Feature: TypeAlias = Literal["demo", "hooks", "replicas", "servers", "torrents"]
 
@@ -37,9 +36,3 @@ def require_feature(feature: Feature) -> None:
             alternative,
             code="not-on-this-system",
         )
-
-
-def add_replica_command(group: str) -> str:
-    """Return the command that adds a replica, to follow a colon. It says where to run it if this system cannot."""
-    command = command_line("replica add", group)
-    return command if has_feature("replicas") else f"on a Linux device, run {command}"

@@ -26,10 +26,9 @@ from trimaran import reports as r
 from trimaran.errors import (
     TrimaranError,
 )
-from trimaran.formatting import format_count, format_names, printable
+from trimaran.formatting import add_replica_command, format_count, format_names, printable
 from trimaran.hints import SWITCH_LABEL, command_line
 from trimaran.rpc.replicas import Replicas
-from trimaran.system.features import add_replica_command
 
 GROUPS_CHECKED_MAX: Final = 50  # The most groups whose redundancy `status` checks.
 RISK_SECONDS_MAX: Final = 5.0

@@ -18,9 +18,8 @@ from trimaran.errors import (
     UnavailableError,
     UnfinishedError,
 )
-from trimaran.formatting import format_count, format_time
+from trimaran.formatting import add_replica_command, format_count, format_time
 from trimaran.hints import command_line
-from trimaran.system.features import add_replica_command
 
 WAIT_SECONDS: Final = 0.25  # The initial polling interval.
 WAIT_SECONDS_MAX: Final = 2.0

@@ -27,12 +27,11 @@ from state_machine.commands.users import QuotaValue, Registration
 from state_machine.limits import Quota
 from state_machine.schema.timestamps import rfc3339
 from trimaran.errors import ConflictError, Exit, UnavailableError, usage_error
-from trimaran.formatting import format_parameters, format_time
+from trimaran.formatting import add_replica_command, format_parameters, format_time
 from trimaran.hints import command_line
 from trimaran.home import has_tracker
 from trimaran.key_directories import make_key_directory
 from trimaran.network.addresses import is_private_url
-from trimaran.system.features import add_replica_command
 from trimaran_cli.commands.common.arguments import BasePort, GroupName, OperatorFolder, Yes
 from trimaran_cli.commands.common.prompts import ask_text, confirm
 from trimaran_cli.commands.start import suggest_autostart
