@@ -25,7 +25,9 @@ from cluster.node.config import load_config
 from cluster.node.data_folder import DataFolder
 from cluster.node.errors import ConfigError
 from peer.embedded_tracker.operator import issue_operator_certificate
+from peer.errors import OUTAGE_CODES, translate_tracker_error
 from peer.home.account import tracker_client
+from peer.rpc.admin.health import check_trackers, with_diagnosis
 from trimaran.errors import DeniedError, usage_error
 from trimaran.formatting import format_time
 from trimaran.hints import command_line
@@ -63,7 +65,13 @@ async def operator_client(
             own_key = certificates.load_certificate(node_certificate).public_key()
             await client.pin([certificates.key_fingerprint(own_key)])
         await _renew_if_due(common, client, *certificate)
-        yield client
+        try:
+            yield client
+        except TrackerError as error:
+            if error.code not in OUTAGE_CODES:
+                raise
+            health = await check_trackers(client, common, is_operator=True)
+            raise with_diagnosis(translate_tracker_error(error), health.outage) from error
 
 
 async def _renew_if_due(common: CommonOptions, client: TrackerClient, certificate: Path, key: Path) -> None:

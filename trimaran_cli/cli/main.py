@@ -21,8 +21,8 @@ from cyclopts import CycloptsError
 
 from trimaran.daemon.lifecycle import restart_daemon
 from trimaran.errors import Exit, TrimaranError, interrupted_error, usage_error
-from trimaran.hints import command_line, shell_line
-from trimaran.home import NO_HOME, has_tracker, is_started
+from trimaran.hints import shell_line
+from trimaran.home import NO_HOME
 from trimaran.settings import KEY_VARIABLES, key_in_environment
 from trimaran.spool import INPUT_DISCARDED
 from trimaran.system import processes
@@ -171,8 +171,6 @@ def _report(error: BaseException, arguments: Sequence[str]) -> int:
             from peer.rpc.errors import user_error  # noqa: PLC0415
 
             shown = user_error(error, home)
-    if shown.exit_code is Exit.CLUSTER_UNAVAILABLE and has_tracker(home) and not is_started(home):
-        shown.hint = f"{shown.hint} The tracker of this home runs only after: {command_line('start')}".strip()
     try:
         _output(arguments).error(shown)
         if shown.hint and not isinstance(error, CycloptsError):

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from cluster.client.client import TrackerClient
 from cluster.client.diagnosis import describe_failure
-from cluster.client.errors import TrackerError
+from cluster.client.errors import TrackerError, Unavailable
 from cluster.client.health import (
     UNREACHABLE,
     Location,
@@ -39,6 +39,7 @@ from peer.embedded_tracker.node import (
     tracker_last_contact,
     tracker_node_id,
 )
+from peer.errors import OUTAGE_CODES, OutageError
 from peer.home.account import signed_in_user
 from peer.home.home import HomeCluster, load_cluster
 from peer.home.saved_login import saved_login
@@ -66,8 +67,6 @@ NO_NETWORK: Final = Diagnosis(
 )
 _MOVED: Final = "tracker-moved"
 _NO_CONTACT: Final = "no-contact"
-# The codes of the errors that an outage causes.
-_OUTAGE_CODES: Final = ("cluster-unavailable", "outcome-unknown")
 
 
 class Health(NamedTuple):
@@ -147,8 +146,21 @@ async def check_trackers(
 
 
 async def explain_error(host: Host, error: TrimaranError) -> TrimaranError:
-    """Return an error that an outage has caused with the cause and the remedy of that outage, and any other as it is."""
-    if error.code not in _OUTAGE_CODES or (outage := (await check_health(host)).outage) is None:
+    """Return an error with the diagnosis of the outage that has caused it. Any other error is returned as it is."""
+    if error.code in OUTAGE_CODES:
+        with suppress(
+            TrimaranError
+        ):  # No tracker is configured, so the error concerns the cluster of an invite.
+            return with_diagnosis(error, (await check_health(host)).outage)
+    return error
+
+
+def with_diagnosis(error: TrimaranError, outage: Diagnosis | None) -> TrimaranError:
+    """Replace an `OutageError` with the diagnosis, or add that to an error which says more."""
+    if outage is None:
+        return error
+    if not isinstance(error, OutageError):
+        error.details = (*error.details, outage.cause, outage.remedy)
         return error
     effect = "Nothing was changed."
     if error.outcome == "indefinite":
@@ -256,7 +268,9 @@ def _explain_silence(checks: list[NetworkCheck], device: _Device, error: Tracker
     moved = f"ask an admin for a new invite and run: {command_line('join')}"
     if is_key_user(reader.user):
         moved = "set TRIMARAN_TRACKERS."
-    return replace(problem, details=[*problem.details, f"If the trackers have moved, {moved}"])
+    reasons = error.reasons if isinstance(error, Unavailable) and len(error.reasons) > 1 else {}
+    each = [f"{url}: {reason}" for url, reason in reasons.items()]  # Servers fail independently.
+    return replace(problem, details=[*problem.details, *each, f"If the trackers have moved, {moved}"])
 
 
 def _is_elsewhere(tracker_urls: Sequence[str]) -> bool:

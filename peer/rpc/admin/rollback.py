@@ -33,6 +33,6 @@ async def rollback_problem(host: Host) -> Diagnosis | None:
     return Diagnosis(
         code=ROLLED_BACK.code,
         cause=f"On {format_time(response.unconfirmed_rollback_at)}, the tracker was found to have gone back in time, so "
-        "removed members and devices may be back.",
+        "removed members, devices and access keys may be back.",
         remedy=f"{request} who has access: {command_line('cluster confirm-access')}",
     )
