@@ -179,5 +179,5 @@ def test_status_prints_labelled_rows(ana: Person, tmp_path: Path) -> None:
     rows = dict(re.findall(r"^(\S.*?) {3,}(.*)$", ana.run("status").stdout, re.MULTILINE))
     assert rows.keys() - {"Network"} == {"User", "Daemon", "Trackers", "Safety", "History", "Sync"}
     assert rows["User"] == "ana on laptop"
-    assert rows["Trackers"].startswith("1 of 1 online; failover needs 3.")
+    assert rows["Trackers"].startswith("1 of 1 online; failover needs 3")
     assert rows["Sync"] == f"crew in {tmp_path / 'synced'} (receive-only): up to date, 1 share present"

@@ -7,10 +7,11 @@ from typing import Any, cast
 import msgspec
 import pytest
 
+from cluster.api.tracker_health import Unready
 from cluster.api.types import NodeView, Status, StatusResponse
 from cluster.client.client import TrackerClient
 from cluster.client.errors import Unavailable
-from cluster.client.health import Reader, diagnose_cluster
+from cluster.client.health import Reader, diagnose_cluster, summarize_cluster
 from cluster.client.survey import ClusterStatus, fetch_status
 from trimaran_cli.commands.operating.cluster_status import print_status
 from trimaran_cli.output import Output
@@ -195,3 +196,21 @@ async def test_a_tracker_works_if_the_others_are_connected_to_it(
     nodes.are_in_homes = are_in_homes
     status = await nodes.shown()
     assert (status.nodes[2].ready, status.nodes[2].is_indirect, status.tolerates_one_failure) == (works,) * 3
+
+
+@pytest.mark.parametrize(
+    ("count", "reasons", "summary"),
+    [
+        (1, {"n1": "disk full"}, "0 of 1 working: no quorum, so changes wait"),
+        (2, {}, "2 of 2 online; failover needs 3"),
+        (2, {"n2": "down"}, "1 of 2 online: no quorum, so changes wait"),
+        (3, {}, "3 of 3 online; tolerates 1 failure"),
+        (3, {"n2": Unready.DISK_STALLED}, "2 of 3 working; another failure would block changes"),
+        (3, {"n1": "down", "n3": "down"}, "1 of 3 online: no quorum, so changes wait"),
+        (5, {}, "5 of 5 online; tolerates 2 failures"),
+    ],
+)
+async def test_the_summary_counts_only_working_trackers(
+    count: int, reasons: dict[str, str], summary: str
+) -> None:
+    assert summarize_cluster(await Nodes(count, **reasons).shown()) == summary

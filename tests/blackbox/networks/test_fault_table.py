@@ -497,7 +497,7 @@ def test_status_names_the_cause_until_it_ends(internet: Internet, name: str) -> 
 
 async def test_every_surface_gives_the_same_diagnosis_and_a_stranger_gets_no_name(internet: Internet) -> None:
     with ExitStack() as faults:
-        _, on_bens = faults.enter_context(the_only_trackers_disk_is_full(internet))
+        on_anas, on_bens = faults.enter_context(the_only_trackers_disk_is_full(internet))
         ben = on_bens.person
         [problem] = wait_for_cause(on_bens)["problems"]
         for words in (
@@ -511,6 +511,9 @@ async def test_every_surface_gives_the_same_diagnosis_and_a_stranger_gets_no_nam
             printed = result.stdout + result.stderr
             assert problem["cause"] in printed and problem["remedy"] in printed, printed
             assert "another node" not in printed
+
+        printed = on_anas.person.run("cluster", "config", "registration", "open").stderr
+        assert wait_for_cause(on_anas)["problems"][0]["cause"] in printed, "an operator's command says it too"
 
         url = orjson.loads(ben.run("cluster", "status", "--json").stdout)["nodes"][0]["address"]
         [node] = orjson.loads(run_on(ben.host, f"curl -sk --noproxy '*' {url}/v1/status"))["nodes"]

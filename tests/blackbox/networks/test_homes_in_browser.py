@@ -95,7 +95,7 @@ async def test_the_switch_says_that_a_router_has_opened_no_port(internet: Intern
         await start_team(anas, "ana", "crew")
         await click(anas, "Invite")
         await anas.get_by_role("switch").check()
-        await anas.get_by_text("Your router does not let others reach this device.").wait_for()
+        await anas.get_by_text("The router does not answer the request").wait_for()
         await assert_accessible(anas)
         await click(anas, "Create invite")
         await anas.get_by_text("This invite works only in your own network").wait_for()

@@ -178,8 +178,8 @@ def test_status_and_netcheck_name_a_black_hole_for_large_packets(internet: Inter
     ana = team.add("ana", "public")
     ana.answer("stop")
     drop(router, "meta length gt 500")
-    health = ana.answer("status")["trackers_health"]
-    assert "MTU" in health and "invite" not in health
+    [problem] = ana.answer("status")["problems"]
+    assert "MTU" in problem["details"][0] and "invite" not in problem["remedy"]
     checked = ana.run("netcheck")
     assert checked.returncode == 6 and "failed  TLS" in checked.stdout
 

@@ -48,7 +48,8 @@ def test_the_leader_dies_then_all_and_nothing_acknowledged_is_lost(fresh: Cluste
         assert fresh.process.process.wait(20) == 6
         fresh.process.process.communicate()
         message = ana.rejected(6, "member", "list", "before")["message"]
-        assert "1 of 3 online" in message and "no quorum" in message and "https://" not in message
+        lost = " and ".join(node["id"] for node in fresh.nodes if node["id"] != dead)
+        assert message == f"The trackers on the servers {lost} cannot be reached, so sync has stopped."
         fresh.start()
         assert [node["id"] for node in fresh.nodes] == ["n1", "n2", "n3"]
         assert back.ready in fresh.nodes
@@ -66,7 +67,8 @@ def test_the_leader_dies_then_all_and_nothing_acknowledged_is_lost(fresh: Cluste
     fresh.process.process.communicate()
     aliases = fresh.options["TRIMARAN_TRACKERS"].replace("127.0.0.1", "localhost")
     both = f"{aliases},{fresh.options['TRIMARAN_TRACKERS']}"
-    assert ana.rejected(6, "group", "list", "--trackers", both)["message"].count("https://") == 3
+    details = ana.rejected(6, "group", "list", "--trackers", both)["details"]
+    assert sum(line.startswith("https://") for line in details) == 3
     fresh.start()
     assert {group["name"] for group in ana.ok("group", "list")} == {"before", "during"}
 

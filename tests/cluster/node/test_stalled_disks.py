@@ -103,7 +103,8 @@ async def test_a_leader_with_a_frozen_disk_gives_way_and_says_so(tmp_path: Path)
         printed = await command("cluster", "status")
         assert "One more node may fail: NO" in printed and f"{stalled}: its disk is stalled" in printed
         printed = await command("status")
-        assert f"3 of 3 online (stalled disk on {stalled}); another failure would block changes" in printed
+        assert f"server {stalled} cannot write to a disk that hangs." in printed
+        assert "2 of 3 working; another failure would block changes" in printed
 
         disks[stalled].delay(0)
         await trackers.until_ready(stalled, 60)
@@ -121,8 +122,8 @@ async def test_the_only_tracker_names_its_frozen_disk(tmp_path: Path) -> None:
         assert (await readiness(trackers, "n1"))[0] == 503
         printed = await command("cluster", "status")
         assert "but changes wait" in printed and "n1: its disk is stalled" in printed
-        assert "1 of 1 online (stalled disk on n1): changes wait" in await command("status")
-        assert "stalled disk on n1" in await command("group", "create", "second")
+        cause = "server n1 cannot write to a disk that hangs, so sync has stopped"
+        assert cause in await command("status") and cause in await command("group", "create", "second")
 
         disks["n1"].delay(0)
         await trackers.until_ready("n1")

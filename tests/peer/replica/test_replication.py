@@ -538,7 +538,7 @@ async def test_a_spare_replica_takes_over_from_one_whose_directory_is_gone(crew:
     assert await listed() == {"ben": (True, False, 0), "cho": (False, True, 1)}
     redundancy = await crew["ana"].replicas.redundancy("boats")
     assert redundancy.replication is not None
-    assert "ben/" in redundancy.replication.reason and "ben/" in redundancy.replication.next_step
+    assert "ben's " in redundancy.replication.reason and "ben's " in redundancy.replication.next_step
 
     await crew.set_replication_factor(2)
     unplugged.rename(folder)

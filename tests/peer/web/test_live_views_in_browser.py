@@ -89,8 +89,8 @@ async def test_the_cluster_view_follows_a_failover(devices: Devices, browser: Br
     cluster.nodes["n1"].cut_off = True
     cluster.elect("n2")
     await page.get_by_text(f"n2 leads term {cluster.term}.").wait_for()
-    await page.get_by_role("row", name="n1").get_by_text("Offline").wait_for()
-    await page.get_by_role("row", name="n2").get_by_text("Leader").wait_for()
+    await page.get_by_role("row", name="n1").get_by_text("Unreachable").wait_for()
+    await page.get_by_role("row", name="n2").get_by_text("leader").wait_for()
     await assert_fits_a_phone(page)
 
 

@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from cluster.api import types as t
+from cluster.client.survey import NodeStatus
 from peer.rpc.admin import members
 from peer.rpc.admin import redundancy as redundancy_report
 from peer.rpc.host import Host
@@ -202,7 +202,7 @@ async def test_controls_depend_on_the_role_and_redundancy_tracks_the_replicas(
         )  # Skip the polling interval.
         await redundancy.get_by_text(text).wait_for()
 
-    async def same_device(_host: Host, nodes: list[t.NodeView]) -> list[str]:
+    def same_device(nodes: list[NodeStatus]) -> list[str]:
         return ["nas" for _ in nodes]
 
     await refresh_and_expect("Files are safe if a device is lost, and the group keeps working")
@@ -339,5 +339,6 @@ async def test_a_system_without_replicas_has_no_button_to_add_one(
     monkeypatch.setattr(features, "MISSING_FEATURES", frozenset({"replicas"}))
     ana = await devices.add("ana")
     anas = await people_of(browser, await ana.ui())
+    await open_advanced(anas)
     await section(anas, "Devices").get_by_text("This group has no replicas.").wait_for()
     assert not await button(anas, "Add a replica here").count()

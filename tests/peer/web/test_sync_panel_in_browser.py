@@ -217,6 +217,6 @@ async def test_a_stalled_or_stopped_daemon_is_not_up_to_date(
     await up_to_date.wait_for()
 
     await ana.stop()
-    await page.get_by_text("The daemon is not responding").wait_for()
+    await page.get_by_text("Trimaran is not running on this device").wait_for()
     await page.get_by_text("Unknown", exact=True).wait_for()
     assert await up_to_date.count() == 0

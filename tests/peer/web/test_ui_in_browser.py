@@ -210,7 +210,7 @@ async def test_file_table_supports_download_rename_and_removal(
     await page.locator(".name:focus", has_text="wind.csv").press("Space")
     await page.get_by_text("2 selected").wait_for()
     await button(page, "Remove").click()
-    await page.get_by_text("for 30 days" if WANTS_SCREENSHOTS else "there may be no undo").wait_for()
+    await page.get_by_text("for 30 days" if WANTS_SCREENSHOTS else "You may not be able to get").wait_for()
     await assert_accessible(page)
     await button(page.get_by_role("dialog"), "Remove").click()
     await page.get_by_text("18 items").wait_for()
@@ -715,17 +715,17 @@ async def test_removal_and_outages_are_displayed(devices: Devices, browser: Brow
     await page.get_by_text("You are no longer in boats").wait_for()
 
     await ben.stop()
-    await page.get_by_text("The daemon is not responding.").wait_for()
+    await page.get_by_text("Trimaran is not running on this device").wait_for()
     await ben.start()
     address = await ben.ui()
     await page.get_by_text("To open the web UI").wait_for()  # The restart invalidated the token.
     page = await browser.open(address)
 
     await page.get_by_role("link", name="Trackers").click()
-    await page.get_by_text("3 of 3 trackers online.").wait_for()
+    await page.get_by_text("3 of 3 online").wait_for()
     while devices.trackers.nodes:
         await stop_node(devices.trackers.nodes.pop())
-    await page.get_by_text("No tracker has been reachable since").wait_for()
+    await page.locator(".banner", has_text="n1, n2 and n3 cannot be reached").wait_for()
     await assert_accessible(page)
 
 
@@ -739,8 +739,8 @@ async def test_a_rollback_of_the_tracker_is_announced(devices: Devices, browser:
     await ana.start()
     page = await browser.open(await ana.ui())
     await (
-        page.get_by_role("alert")
-        .get_by_text("Removed members, devices and access keys may be back")
+        page.get_by_role("status")
+        .get_by_text("removed members, devices and access keys may be back")
         .wait_for()
     )
 
@@ -757,7 +757,7 @@ async def test_cached_files_are_listed_while_the_trackers_are_down(
         await stop_node(devices.trackers.nodes.pop())
     await ben.until_offline()
     page = await browser.open(await ben.ui())
-    await page.get_by_text("These lists may be stale").wait_for()
+    await page.get_by_text("cannot be reached, so sync has stopped").wait_for()
     await page.get_by_role("button", name="Download route.gpx").click()
     await wait_until_local(page, "route.gpx")
 

@@ -39,7 +39,7 @@ def test_several_paths_go_to_the_only_group(
     link = ana.answer("invite", "create", "crew")["link"]
     assert "start --at-login" in ben.on_terminal("join", link, "--name", "ben")
     assert [file["name"] for file in ben.answer("ls")] == ["a", "b", "c"]
-    assert "invite create --tracker" in ana.run("status").stdout
+    assert "cluster offer" in ana.run("status").stdout
     assert "invite create --tracker" not in ben.run("status").stdout, "it would fail"
     assert "start --at-login" in ben.on_terminal("start")
     said = ben.on_terminal("start", "--at-login")

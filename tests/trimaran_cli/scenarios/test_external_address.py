@@ -43,7 +43,7 @@ async def test_invites_track_the_external_address_of_the_router(
         "RENEW_SECONDS_MIN": 0.05,
     }.items():
         monkeypatch.setattr(f"peer.router.port_mapping.{name}", value)
-    monkeypatch.setattr("peer.embedded_tracker.node.MAPPING_RENEW_SECONDS", 0)
+    monkeypatch.setattr("peer.router.port_mapping.RENEW_SECONDS", 0)
     common = create_tracker(CommonOptions(home=tmp_path), free_base_port(1))
     save_pending_login(tmp_path, "ana", new_login(new_key(), "pc"))
 
@@ -68,4 +68,4 @@ async def test_invites_track_the_external_address_of_the_router(
 
         host = ""
         await until(lambda: not tracker_external_url(tmp_path))
-        assert "only in this network" in tracker_report(tmp_path, nodes={})
+        assert "only in this network" in tracker_report(tmp_path, node_ids=())

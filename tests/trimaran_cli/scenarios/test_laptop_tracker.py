@@ -97,7 +97,7 @@ def test_members_find_the_laptop_again(people: list[Person], tmp_path: Path) -> 
 
     connect(ana)
     ana.answer("start", "--name", "ana")
-    assert "no network" in ana.answer("status")["own_tracker"]
+    assert "No other member has contacted" in ana.answer("status")["own_tracker"]
     share(ana, "first")
     assert "only on this device" in ana.run("invite", "create", "crew").stderr
 
@@ -135,7 +135,7 @@ def test_members_find_the_laptop_again(people: list[Person], tmp_path: Path) -> 
         os.kill(pid, signal.SIGSTOP)
     try:
         clock.step(NIGHT_SECONDS)
-        assert "on a member's device" in ben.answer("status")["trackers_health"]
+        assert "The tracker on ana's " in ben.answer("status")["problems"][0]["cause"]
     finally:
         for pid in sleepers:
             os.kill(pid, signal.SIGCONT)

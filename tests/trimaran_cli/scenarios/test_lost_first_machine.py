@@ -33,7 +33,7 @@ async def test_surviving_home_restores_the_cluster_and_members_continue(
 
     await until(lambda: "no quorum" in ben.run("status").stdout, 30, "status misses the majority")
     said = ben.run("status").stdout
-    assert "recover" not in said and "trimaran cluster status" in said
+    assert "restore" not in said and "Ask ana to turn on that device" in said
     await until(lambda: "trimaran tracker restore" in ben.run("cluster", "status").stdout, 30, "the way out")
     assert ben.run("tracker", "restore").stderr.endswith("trimaran stop\n")
     ben.answer("stop")

@@ -23,7 +23,7 @@ def test_an_outage_lists_each_node_once(tmp_path: Path) -> None:
     status = ("cluster", "status", "--trackers", ",".join(urls), "--json")
     error = json.loads(Person(tmp_path / "ben").run(*status).stderr)["error"]
     assert error["code"] == "cluster-unavailable"
-    assert sorted(line.partition(": ")[0] for line in error["details"]) == sorted(urls[1::2])
+    assert sorted(line.partition(": ")[0] for line in error["details"][1:-1]) == sorted(urls[1::2])
 
 
 def test_cluster_config_shows_and_changes_settings(ana: Person) -> None:

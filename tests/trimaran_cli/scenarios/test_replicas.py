@@ -57,7 +57,7 @@ def test_three_devices_tolerate_the_loss_of_any_one(person: Callable[[str], Pers
     assert ana.rejection("cluster", "approve", "crew", "bens")[0] == Exit.USAGE
     assert not has_tracker(ben.home)
     follow_hint(ana, redundancy(ana))  # Ana approves it.
-    wait_until(lambda: "cluster has 2" in redundancy(ana), 60, "Ben's tracker")
+    wait_until(lambda: "team has 2" in redundancy(ana), 60, "Ben's tracker")
     assert ben.answer("replica", "list") == []
     ben.answer("replica", "add", "crew")
     follow_hint(ana, re.findall("An admin can approve it: .*", ana.run("status").stdout)[0])
@@ -77,7 +77,9 @@ def test_three_devices_tolerate_the_loss_of_any_one(person: Callable[[str], Pers
     )
 
     # Ben's tracker has no operator certificate yet. Dan's home is on Cho's device.
-    wait_until(lambda: "tracker anas-1 is offline" in redundancy(ben), 60, "the lost tracker is named")
+    wait_until(
+        lambda: "tracker on ana's anas cannot be reached" in redundancy(ben), 60, "the lost tracker is named"
+    )
     assert ben.rejection("device", "lost", "bens")[0] == Exit.CONFLICT
     old_ca = (ben.home / "tracker/ca/ca.key").read_bytes()
     lost = ben.answer("device", "lost", "ana/anas")
@@ -87,7 +89,7 @@ def test_three_devices_tolerate_the_loss_of_any_one(person: Callable[[str], Pers
         != (ben.home / "tracker/ca/ca.key").read_bytes()
         == (cho.home / "tracker/ca/ca.key").read_bytes()
     )
-    wait_until(lambda: "cluster has 2" in redundancy(ben), 60, "two trackers")
+    wait_until(lambda: "team has 2" in redundancy(ben), 60, "two trackers")
     assert dan.answer("join", ben.answer("invite", "create", "--tracker")["link"], "--name", "dan")[
         "admitted"
     ]

@@ -74,7 +74,7 @@ def test_a_restored_home_loses_nobodys_work(
     for user in (ana, ben):
         until_has(user, plan=b"tuesday", budget=b"300", report=b"ben's")
 
-    assert "Removed members, devices and access keys may be back" in ben.run("status").stdout
+    assert "removed members, devices and access keys may be back" in ben.run("status").stdout
     unconfirmed = ana.run("cluster", "confirm-access")
     assert unconfirmed.returncode != 0
     assert "member:crew/ben" in unconfirmed.stdout + unconfirmed.stderr
