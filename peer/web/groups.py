@@ -7,7 +7,7 @@
     file/GROUP/NAME   A file as `client.files.shares` returns it, with `may_replace`, `may_manage` and `is_two_way`.
     trackers          The `summary`, the `problems`, the `cluster` (None while no node responds), and `own_id`, the id
                       of this device's tracker.
-    account           The logged-in user. `as_of` is present while the groups come from the offline cache.
+    account           The logged-in user. It is absent until the groups are known, from the trackers or the cache.
 
 This is the list-and-watch pattern: an event from `groups.watch` names a group or file, which is then read
 again. `WebUiServer` runs it while a tab is open. Invites, keys, replicas and redundancy are not documents.
@@ -82,24 +82,17 @@ class GroupDocuments:
             "trackers": self._read_status,
             "periodic refresh": self._schedule_refresh,
         }
-        services: dict[str, AsyncCallback] = {
-            name: partial(self._repeat, work) for name, work in rounds.items()
-        }
-        return services | {"cached groups": self._try_to_publish_cached}
-
-    async def _try_to_publish_cached(self) -> None:
-        with suppress(TrimaranError):
-            await self._publish_cached()
+        return {name: partial(self._repeat, work) for name, work in rounds.items()}
 
     async def _publish_cached(self) -> None:
-        """Publish the cached groups and files if no tracker is reachable when the first tab opens."""
-        if not await offline.is_outage_confirmed(self._host):
-            return
+        """Publish the cached groups and files, unless the trackers have already listed them."""
         known, user = await offline.load_cached_state(self._host), (await accounts.saved(self._host)).user
+        if self._store.keys_below("group/"):
+            return
         for group in known.groups():
             document = msgspec.to_builtins(group) | {"members": [], "requests": [], "approvals": []}
             self._publish_group(group.name, document, user or "", known.files(group.name))
-            self._store.put("account", {"user": user, "as_of": known.permissions.heard_at_ms(group.name)})
+            self._store.put("account", {"user": user})
         self._queue_change(_FULL_REFRESH)  # Replace the cached state when a tracker responds.
 
     async def _repeat(self, work: AsyncCallback) -> None:
@@ -214,6 +207,9 @@ class GroupDocuments:
             "cluster": health.cluster,
             "own_id": health.reader.node_id,
         }
+        if health.outage is not None and self._store["account"] is None:
+            with suppress(TrimaranError):
+                await self._publish_cached()
         self._store.put("trackers", msgspec.to_builtins(document))
         await asyncio.sleep(STATUS_SECONDS)
 

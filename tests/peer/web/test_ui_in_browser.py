@@ -725,7 +725,7 @@ async def test_removal_and_outages_are_displayed(devices: Devices, browser: Brow
     await page.get_by_text("3 of 3 online").wait_for()
     while devices.trackers.nodes:
         await stop_node(devices.trackers.nodes.pop())
-    await page.locator(".banner", has_text="n1, n2 and n3 cannot be reached").wait_for()
+    await page.get_by_text("n1, n2 and n3 cannot be reached").wait_for()
     await assert_accessible(page)
 
 
