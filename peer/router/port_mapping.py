@@ -39,17 +39,20 @@ def _diagnose(errors: list[OSError]) -> Diagnosis:
     """Word why no protocol has given a public address. A router that has answered needs no advice to turn UPnP on."""
     code, cause = "router-silent", "The router does not answer the request to let others reach this device."
     remedy = "Turn on UPnP in the router's settings, or ask its administrator."
+    details = [f"The router opened no port: {'; '.join(dict.fromkeys(map(str, errors)))}."]
     if any(isinstance(error, NoPublicAddressError) for error in errors):
         code = "router-behind-nat"
-        cause = "The router has no public address, as when it is behind another router of your provider."
-        remedy = "Let a member in another network allow connections instead."
+        cause = (
+            "People in other networks cannot reach this device, because your router has no public address."
+        )
+        remedy = (
+            "Invite only people in this network, or ask your internet provider for a public IPv4 address."
+        )
+        details.append("A device in another network can accept the connections instead.")
     elif any(isinstance(error, RejectedError) for error in errors):
         code, cause = "router-rejects", "The router refuses to let others reach this device."
         remedy = "Allow port mappings for this device in the router's settings, or ask its administrator."
-    reasons = "; ".join(dict.fromkeys(map(str, errors)))
-    return Diagnosis(
-        code=code, cause=cause, remedy=remedy, details=[f"The router opened no port: {reasons}."]
-    )
+    return Diagnosis(code=code, cause=cause, remedy=remedy, details=details)
 
 
 class PortMapping:

@@ -200,30 +200,30 @@ def lost_contact(home: Path) -> Diagnosis | None:
     if not is_only_tracker(home) or (last := tracker_last_contact(home)) is None:
         return None
     config = load_config(tracker_folder(home))
-    silence = f"no other member has reached its tracker since {format_time(last)}"
     if not has_tracker_moved(home):
         if datetime.now(UTC) - last < SILENCE:
             return None
         return Diagnosis(
             code=_NO_CONTACT,
-            cause=f"This device is running, but {silence}.",
+            cause=f"The group depends on this device, and no other member has reached it since {format_time(last)}.",
             remedy="If their devices are on, check this device's firewall.",
         )
     match config.folder.external_url():
         case None:  # The router was not asked.
-            remedy = f"Return to the previous network, or turn on “{SWITCH_LABEL}” in Settings."
+            remedy = f"Take it back to its previous network, or turn on “{SWITCH_LABEL}” in Settings."
         case "":
-            remedy = "Return to the previous network, because this one does not let others in."
+            remedy = "Take it back to its previous network, because they cannot connect to it here."
         case _:
             remedy = "If a member's device is on and does not find it within minutes, send that member a new invite."
     return Diagnosis(
         code=_MOVED,
-        cause=f"This device's network address has changed, and {silence}.",
+        cause="Sync has stopped: the group depends on this device, and no other member has reached it since it has changed networks or got a new address.",
         remedy=remedy,
         stops_sync=True,
         trackers=[config.node_id],
         details=[
-            f"With trackers on three devices, sync continues while one is away: {command_line('cluster offer', 'GROUP')}"
+            f"It runs the only tracker, which a member last reached on {format_time(last)}.",
+            f"With trackers on three devices, sync continues while one is away: {command_line('cluster offer', 'GROUP')}",
         ],
     )
 

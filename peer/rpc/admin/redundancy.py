@@ -20,6 +20,7 @@ from cluster.client.survey import ClusterStatus, NodeStatus, fetch_status
 from peer.embedded_tracker.node import tracker_node_id
 from peer.rpc.admin.replication import device_label, device_name
 from peer.rpc.host import Host, handles
+from peer.sync.status.public_reasons import NO_SPACE, UNSTORABLE
 from state_machine.schema.names import is_key_user
 from state_machine.schema.views import ShareAtRisk
 from trimaran import reports as r
@@ -196,9 +197,13 @@ async def _failed_download(host: Host, group: str, share: ShareAtRisk) -> _Fault
     response = await host.read(t.ShowRollout(group, share.name), timeout_seconds=RISK_SECONDS_MAX)
     for device in response.rollout.devices:
         if device.sync_status == "failed" and device.reason and not is_key_user(device.user):
+            remedies = {
+                NO_SPACE: f"Ask {device.user} to free up space on that disk.",
+                UNSTORABLE: "Rename them on another device, whose synced folder lists them.",
+            }
             return _Fault(
                 f"{device_name(device)} lacks the latest changes to {share.name}: {printable(device.reason)}",
-                f"Open Trimaran on {device_name(device)} to see what it needs.",
+                remedies.get(device.reason, f"Open Trimaran on {device_name(device)} to see what it needs."),
             )
     return None
 

@@ -22,7 +22,8 @@ _CONNECTION_FAILURES: Final = (
     "still-fetching",
 )
 NO_SOURCE: Final = "no device that it can reach is sending this version"
-# Other devices recognize this sentence, because a report has no field for a code. It must never change.
+# Other devices recognize these sentences, because a report has no field for a code. They must never change.
+NO_SPACE: Final = "its disk is full"
 UNSTORABLE: Final = "Windows cannot store some of its names or links"
 _OTHER_PROBLEM: Final = "the status on that device says why"
 _REASONS: Final = dict.fromkeys(_CONNECTION_FAILURES, NO_SOURCE) | {
@@ -42,7 +43,7 @@ _REASONS: Final = dict.fromkeys(_CONNECTION_FAILURES, NO_SOURCE) | {
     "local-changes": "it has local changes",
     "mass-deletion": "a question about deleted files needs an answer there",
     "name-clash": "its disk cannot tell two names apart",
-    "no-space": "its disk is full",
+    "no-space": NO_SPACE,
     "not-included": "the patterns leave it out",
     "old-files": "a question about older files needs an answer there",
     "over-quota": "it would exceed the folder's quota",

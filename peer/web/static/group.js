@@ -31,7 +31,7 @@ import {
 } from "/sharing.js";
 import { itemOfShare } from "/sources.js";
 import { SyncDialog } from "/selective_sync.js";
-import { SyncState, deletionItems } from "/sync.js";
+import { FirstProblem, SyncState, deletionItems } from "/sync.js";
 import { Changes, Trash } from "/trash.js";
 
 const SEARCH_DEBOUNCE_MS = 200;
@@ -162,6 +162,7 @@ export function Group({
         defaultParent=${defaultFolder.split("/")[0]}/>`
     }
     ${tab === "files" && summarized.flatMap((report) => deletionItems(report, group.role !== "reader"))}
+    ${tab === "files" && summarized.map((report) => html`<${FirstProblem} key=${report.folder} folder=${report}/>`)}
     ${tab === "files" && html`<${UnsharedFiles} group=${group} files=${files} unshared=${unsharedHere}/>`}
     <${Notes} group=${group.name} rows=${rows} problems=${problems}/>
     ${tabContent()}

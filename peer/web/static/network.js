@@ -7,8 +7,8 @@ import { useQuery } from "/queries.js";
 
 const SWITCH_LABEL = "Allow connections from other networks";
 
-const DHT_NOTE = `So that members find it after its address has changed, the tracker then lists that address in the
-  public BitTorrent network, under names that only your team can recognize.`;
+const DHT_NOTE = `So that members still find this device after its address has changed, Trimaran then lists that address
+  in BitTorrent's public address book. It lists no files and no names.`;
 
 function RouterStatus({ device: { maps_ports, needs_router, router_problem, is_operator } }) {
   if (!needs_router) {
@@ -51,7 +51,7 @@ export function NetworkSwitch({ isForTracker = false, willRunTracker = false, on
   return html`<label class="row"><input type="checkbox" role="switch" checked=${device.maps_ports} aria-disabled=${busy}
       onClick=${(event) => busy && event.preventDefault()} onChange=${toggle}/>${SWITCH_LABEL}</label>
     <div role="status" aria-busy=${busy}>${busy ? html`<p class="quiet">Asking your router…</p>` : html`<${RouterStatus} device=${device}/>`}</div>
-    ${device.uses_dht && (device.is_operator || willRunTracker) && html`<p class="quiet">${DHT_NOTE}</p>`}
+    ${device.uses_dht && !device.router_problem && (device.is_operator || willRunTracker) && html`<p class="quiet">${DHT_NOTE}</p>`}
     ${error && html`<${ErrorNote} error=${error} onClose=${clearError}/>`}`;
 }
 

@@ -214,13 +214,27 @@ function Activity({ folder }) {
   );
 }
 
+const pathProblem = (folder, issue) => ({
+  ...issue,
+  ...locate(folder, issue.path),
+  title: shortPath(folder, issue.path),
+});
+
+/** The first path of a folder that does not reach this or another device, for the group's page. Synced folders lists all. */
+export function FirstProblem({ folder }) {
+  const issue = folder.conflicts.find(
+    ({ code }) => code === "unstorable-elsewhere" || (folder.sync_state === "partial" && code !== "conflict"),
+  );
+  return issue && html`<${Problem} folder=${folder} ...${pathProblem(folder, issue)}/>`;
+}
+
 function Items({ folder, members, mayWrite }) {
   const [limit, setLimit] = useState(ITEMS_SHOWN);
   const conflicts = conflictsOf(folder);
   const acceptable = folder.ignored.filter(({ code }) => code === "unsafe-path" && !folder.name);
   const paths = [...folder.conflicts, ...acceptable]
     .filter((issue) => !conflicts.includes(issue))
-    .map((issue) => ({ ...issue, ...locate(folder, issue.path), title: shortPath(folder, issue.path) }));
+    .map((issue) => pathProblem(folder, issue));
   // The reason of a share repeats that of its first path, its question, or the outage.
   const isExplained = ({ name, code }) =>
     paths.some((issue) => issue.name === name && issue.code === code) ||

@@ -113,7 +113,7 @@ export function Trackers({ trackers }) {
     ${!trackers && html`<p class="quiet">Loading…</p>`}
     ${
       cluster &&
-      html`<section class="card">
+      html`<section class="card wide">
       <p role="status"><strong>${summary}.</strong></p>
       <table class="list"><thead><tr><th>Runs on</th><th>Status</th><th class="wide-only">Address</th><th class="wide-only">Role</th>
         <th class="number wide-only" title="Committed log entries that the tracker has yet to apply">Lag</th></tr></thead>

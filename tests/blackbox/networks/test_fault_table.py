@@ -182,7 +182,7 @@ def the_trackers_laptop_is_in_a_cafe(internet: Internet) -> Iterator[list[Says]]
         Says(
             ana.person,
             "tracker-moved",
-            ("no other member", "Return to the previous network"),
+            ("no other member", "back to its previous network"),
             stops_sync=True,
         ),
         Says(ben.person, "tracker-unreachable", ("ana's device", "Ask ana"), stops_sync=True),
@@ -195,7 +195,7 @@ def the_trackers_public_address_changes(internet: Internet) -> Iterator[list[Say
     team, ana, ben = pair(internet, is_office=False, maps_port=True)
     team.change_public_address(ana)
     yield [
-        Says(ana.person, "tracker-moved", ("address has changed", "new invite"), stops_sync=True),
+        Says(ana.person, "tracker-moved", ("new address", "new invite"), stops_sync=True),
         Says(ben.person, "tracker-unreachable", ("ana's device", "Ask ana"), stops_sync=True),
     ]
     ben.answer("join", ana.answer("invite", "create", "crew")["link"])
@@ -245,7 +245,7 @@ def the_router_is_behind_carrier_grade_nat(internet: Internet) -> Iterator[list[
     team, provider = LaptopTeam(internet), internet.router(subnet="100.64.0")
     router = internet.upnp_router(provider)
     ana, ben = team.add("ana", router), team.add("ben", router, maps_port=False)
-    yield [Says(ana.person, "router-behind-nat", ("provider", "another network")), Says(ben.person)]
+    yield [Says(ana.person, "router-behind-nat", ("no public address", "provider")), Says(ben.person)]
     assert "Turn on UPnP" not in ana.person.run("status").stdout
     ana.answer("config", "map_port", "false")
 
@@ -462,7 +462,7 @@ def a_members_disk_is_full(internet: Internet) -> Iterator[list[Says]]:
     team = ServerTeam(internet, count=1)
     with full_disk(team.bens_disk):
         (team.anas_folder / "new").write_bytes(os.urandom(DISK_BYTES // 32))
-        yield [Says(team.ben, "no-space"), Says(team.ana, "at-risk", ("ben", "disk is full"))]
+        yield [Says(team.ben, "no-space"), Says(team.ana, "at-risk", ("disk is full", "Ask ben to free"))]
 
 
 @fault

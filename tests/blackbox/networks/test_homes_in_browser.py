@@ -104,7 +104,7 @@ async def test_the_switch_says_that_a_router_has_opened_no_port(internet: Intern
 async def allow_connections(page: Any) -> None:
     await page.get_by_role("switch", name="Allow connections from other networks").check()
     await page.get_by_text("Your router lets others reach this device.").wait_for()
-    await page.get_by_text("lists that address in the public BitTorrent network").wait_for()
+    await page.get_by_text("in BitTorrent's public address book").wait_for()
 
 
 async def exchange_edits(folders: dict[Laptop, Path], *laptops: Laptop) -> None:
