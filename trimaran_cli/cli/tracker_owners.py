@@ -27,14 +27,16 @@ def keeping_tracker_owners(command: str, arguments: Mapping[str, Any], home: Pat
     folders = _paths(arguments, FOLDERS_WITH_KEYS)
     if owner_of_tracker(home):
         folders.append(home)  # The owner's daemon needs the home's other files too.
-    elif recorded := recorded_data_folder(home):
+    # Another user's home could name any directory.
+    elif not foreign_owner(home) and (recorded := recorded_data_folder(home)):
         folders.append(recorded)
     named = _paths(arguments, _FOLDERS_OR_SNAPSHOTS) if command in ("tracker", "cluster") else []
     with ExitStack() as stack:
         owners = set(map(foreign_owner, folders))
         for path in named:
-            # A snapshot contains secrets, so only a user who has the node's data anyway may get it.
-            is_data_folder = os.path.exists(path / "cluster.json")
+            # A snapshot contains secrets, so only a user who has the node's data anyway may get it. No `tracker`
+            # command writes a snapshot.
+            is_data_folder = command == "tracker" and os.path.exists(path / "cluster.json")
             if is_data_folder or foreign_owner(path) in owners:
                 folders.append(path)
         for folder in folders:

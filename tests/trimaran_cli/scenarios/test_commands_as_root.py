@@ -12,6 +12,7 @@ import pytest
 
 from testkit.cli_users import Person, first_json_output
 from testkit.network.ports import free_base_port, free_ports
+from trimaran.system.other_users import keeping_owner
 from trimaran_cli.cli.main import dispatch
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a file to another user")
@@ -55,6 +56,12 @@ def test_every_command_leaves_its_files_to_the_owner_of_the_directory(server: Pa
         assert not files_of_root(data / "operator")
         root.answer("cluster", "snapshot", str(snapshots), "--with-keys")
         assert not files_of_root(snapshots)
+        (strangers := server / "strangers").mkdir()
+        (strangers / "cluster.json").touch()
+        for path in (strangers / "cluster.json", strangers):
+            os.chown(path, SERVICE_USER - 1, SERVICE_USER - 1)
+        root.answer("cluster", "snapshot", str(strangers))
+        assert files_of_root(strangers), "a user who lacks the node's data gets no snapshot"
     finally:
         node.stop()
     assert not files_of_root(data)
@@ -70,6 +77,26 @@ def test_root_keeps_the_keys_in_a_planted_directory(server: Path, tmp_path: Path
     planted = give_to_service(server / "planted")
     Person(tmp_path / "home").answer("tracker", "init", f"--data-dir={planted}", *addresses())
     assert planted / "ca/ca.key" in files_of_root(planted)
+
+
+def test_a_user_who_redirects_the_path_gets_nothing_elsewhere(server: Path) -> None:
+    (server / "system/data").mkdir(parents=True)
+    (server / "service/parent/data").mkdir(parents=True)
+    service = give_to_service(server / "service")
+    with keeping_owner(service / "parent/data"):
+        (service / "parent").rename(service / "moved")
+        (service / "parent").symlink_to(server / "system")
+        (server / "system/data/passwd").touch()
+    assert len(files_of_root(server / "system")) == 3
+
+
+def test_a_user_who_renames_an_old_file_of_root_does_not_get_it(server: Path) -> None:
+    data = give_to_service(server / "data")
+    (data / "secret").touch()
+    os.utime(data / "secret", (0, 0))
+    with keeping_owner(data):
+        (data / "secret").rename(data / "renamed")
+    assert files_of_root(data) == [data / "renamed"]
 
 
 @pytest.mark.parametrize("words", [["status"], ["start"], ["start", "--foreground"]])

@@ -49,31 +49,40 @@ def keeping_owner(path: Path) -> Iterator[None]:
     if foreign_owner(path) is None:
         yield
         return
-    existing = _nearest_existing(path)
-    owner, since = existing.stat(), time.time() - _TIMESTAMP_SECONDS
+    existing = next(candidate for candidate in (path, *path.parents) if candidate.is_dir())
     # The block may create the directories above the path too.
-    outermost = next((new for new in (path, *path.parents) if new.parent == existing), path).resolve()
+    outermost = next(iter(path.relative_to(existing).parts), ".")
+    since = time.time() - _TIMESTAMP_SECONDS
+    # The other user can redirect the path at any time. So the directory is opened once, and whichever that is, only
+    # its own owner gets files, and only from below it.
+    directory = os.open(existing, os.O_RDONLY | os.O_DIRECTORY)
     try:
-        yield
+        owner = os.fstat(directory)
+        try:
+            yield
+        finally:
+            _change_owner(outermost, directory, owner, since)
+            with suppress(OSError):  # The block may have failed before it created the path.
+                for _, directories, files, descriptor in os.fwalk(outermost, dir_fd=directory):
+                    for name in (*directories, *files):
+                        _change_owner(name, descriptor, owner, since)
     finally:
-        _change_owner(outermost, None, owner, since)
-        with suppress(OSError):  # The block may have failed before it created the path.
-            for _, directories, files, descriptor in os.fwalk(outermost):
-                for name in (*directories, *files):
-                    _change_owner(Path(name), descriptor, owner, since)
+        os.close(directory)
 
 
-def _change_owner(entry: Path, directory: int | None, owner: os.stat_result, since: float) -> None:
-    """Give an entry to the user and group of `owner`, if root has changed it after the Unix time `since`."""
+def _change_owner(name: str, directory: int, owner: os.stat_result, since: float) -> None:
+    """Give an entry of a directory to the user and group of `owner`, if root has written it after the Unix time `since`."""
     with suppress(OSError):  # The entry is gone or is a link, or this container may not change owners.
         # The other user can replace the entry at any time, so it is examined and changed through one descriptor.
-        descriptor = os.open(entry, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK, dir_fd=directory)
+        descriptor = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK, dir_fd=directory)
         try:
             status = os.fstat(descriptor)
             # A hard link could be another name of any file of root.
             is_plain_file = stat.S_ISREG(status.st_mode) and status.st_nlink == 1
-            is_new = status.st_uid == 0 and status.st_ctime >= since
-            if is_new and (is_plain_file or stat.S_ISDIR(status.st_mode)):
+            # The other user can change the ctime by renaming an entry, and the mtime if they may write to it.
+            is_new = status.st_mtime >= since and not status.st_mode & stat.S_IWOTH
+            is_misowned = status.st_uid == 0 and owner.st_uid != 0
+            if is_misowned and is_new and (is_plain_file or stat.S_ISDIR(status.st_mode)):
                 os.fchown(descriptor, owner.st_uid, owner.st_gid)
         finally:
             os.close(descriptor)
