@@ -48,8 +48,14 @@ def has_network() -> bool:
 
 
 def interface_addresses() -> list[IPv4Address]:
-    """Return the addresses of all interfaces, except for loopback, link-local addresses and container bridges."""
-    return [interface.ip for interface in _interfaces() if _is_routable(interface.ip)]
+    """Return the addresses of the interfaces that are up, except for loopback, link-local addresses and container bridges."""
+    return [interface.ip for interface in _interfaces() if _is_routable(interface.ip) and _is_up(interface)]
+
+
+def _is_up(interface: IPv4Interface) -> bool:
+    """Return whether there is a route to an interface's subnet. One that is down keeps a static address, but no route."""
+    neighbour = next((host for host in interface.network.hosts() if host != interface.ip), None)
+    return neighbour is None or source_address_for(str(neighbour)) != LOOPBACK
 
 
 def _is_routable(address: IPv4Address) -> bool:
