@@ -97,7 +97,9 @@ class DiskSpace:
             if not is_automatic:
                 raise errors.no_space(folder, f"{format_size(needed_bytes)} ({format_size(disk.free)} free)")
             remedy = f"free some, for example with `{command_line('trash empty')}`"
-            raise errors.ShortageError(f"there is not enough disk space; {remedy}", "no-space", lacking_bytes)
+            raise errors.ShortageError(
+                f"there is not enough disk space on this device; {remedy}", "no-space", lacking_bytes
+            )
 
     def require_quota(self, group: GroupKey, folder: Path, quota_bytes: int, added_bytes: int) -> None:
         """Check that a group's working copies in a folder, their trash and `added_bytes` fit into a quota."""

@@ -225,7 +225,10 @@ export function FirstProblem({ folder }) {
   const issue = folder.conflicts.find(
     ({ code }) => code === "unstorable-elsewhere" || (folder.sync_state === "partial" && code !== "conflict"),
   );
-  return issue && html`<${Problem} folder=${folder} ...${pathProblem(folder, issue)}/>`;
+  return (
+    issue &&
+    html`<${Problem} folder=${folder} ...${pathProblem(folder, issue)} title=${locate(folder, issue.path).path}/>`
+  );
 }
 
 function Items({ folder, members, mayWrite }) {
