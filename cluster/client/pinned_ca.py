@@ -18,6 +18,7 @@ from cluster.api.invite_links import InviteLink, ca_pin_from_pem
 from cluster.client.diagnosis import check_tracker, describe_failure
 from cluster.client.errors import Unavailable
 from cluster.client.http_exchange import exact_timeout
+from trimaran.hints import SWITCH_LABEL
 from trimaran.network.addresses import is_loopback_url, is_private_url
 from trimaran.network.lifo_connector import LifoConnector, tracker_dialer
 from trimaran.tasks import cancel_and_wait
@@ -27,7 +28,7 @@ SECONDS_MAX = 10.0
 DIAGNOSIS_SECONDS = 2.0
 _LOCAL_INVITE_HINT = (
     "This invite works only in the tracker's own network, while the tracker is on. If you are elsewhere, ask its "
-    'sender to turn on "Allow connections from other networks" on the tracker\'s device, and to send a new invite.'
+    f'sender to turn on "{SWITCH_LABEL}" on the tracker\'s device, and to send a new invite.'
 )
 
 

@@ -161,7 +161,8 @@ def _node_status(
 ) -> NodeStatus:
     """Return a node's status. `node` is the view of another node, and `committed` the cluster's commit index."""
     is_voter = node.role != "learner"
-    response, is_in_home = responses.get(node.id), node.addresses != []
+    response = responses.get(node.id)
+    is_in_home = any(other.is_in_home(node) for other in responses.values())
     views = [view for other in responses.values() for view in other.nodes if view.id == node.id]
     if response is None and any(view.reachable for view in views):
         has_quorum = any(other.quorum for other in responses.values())

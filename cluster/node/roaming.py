@@ -161,7 +161,7 @@ class AddressMonitor:
         )
 
     def _save_last_contact(self, *, is_alone: bool) -> None:
-        """Record when and at which URL a user other than the owner last sent a request, for `trimaran status`."""
+        """Record when a user other than the owner last sent a request, and this node's URL then, for `trimaran status`."""
         reached_ms, file = self._service.reached_ms, self.config.folder.last_contact_file
         with suppress(OSError):  # If the disk is full, the next poll retries.
             if is_alone:

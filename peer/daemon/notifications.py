@@ -21,10 +21,11 @@ from urllib.parse import quote
 
 import msgspec
 
+from peer.embedded_tracker.node import is_only_tracker
 from peer.home.saved_setting import SavedSetting
 from peer.paths import base_name
 from peer.rpc.admin import groups, tracker_offers
-from peer.rpc.admin.health import Health, check_health, lost_contact
+from peer.rpc.admin.health import Health, check_health
 from peer.rpc.host import Host
 from peer.rpc.shares import sync_offers
 from peer.rpc.shares.sync_devices import NO_SOURCE_CODES
@@ -111,9 +112,8 @@ class Notifications:
         self._requests: list[Notice] = []
         self._groups: list[str] = []  # The user's groups, which are read together with the requests.
         self._requests_due_at = 0.0
-        self._health: Health | None = (
-            None  # It is read together with the requests, while sync is interrupted.
-        )
+        # It is read together with the requests, while sync may be interrupted.
+        self._health: Health | None = None
 
     def requests_changed(self) -> None:
         self._requests_due_at = 0.0
@@ -131,13 +131,13 @@ class Notifications:
 
     async def _check(self, timings: Timings) -> None:
         quiet_seconds = QUIET_ROUNDS * timings.notice_seconds
-        is_interrupted = await self._is_interrupted()
+        may_be_interrupted = await self._may_be_interrupted()
         if time.monotonic() >= self._requests_due_at:
             self._requests_due_at = time.monotonic() + quiet_seconds
             with suppress(TrimaranError, TimeoutError):
                 self._requests = await asyncio.wait_for(self._read_requests(), REQUEST_SECONDS_MAX)
-            self._health = await check_health(self._host) if is_interrupted else None
-        health = self._health if is_interrupted else None
+            self._health = await check_health(self._host) if may_be_interrupted else None
+        health = self._health if may_be_interrupted else None
         notices = [*self._requests, *tracker_notices(health), *await self._new_folders()]
         for folder in await (await self._host.current_session()).synced_folders():
             notices += folder_notices(folder, health.outage if health else None)
@@ -170,12 +170,12 @@ class Notifications:
             self._failures = min(self._failures + 1, DOUBLINGS_MAX)
             self._retry_at = now + quiet_seconds * 2**self._failures
 
-    async def _is_interrupted(self) -> bool:
-        """Return whether sync may have stopped. This asks no tracker, so that an idle device causes no traffic."""
+    async def _may_be_interrupted(self) -> bool:
+        """Return whether a diagnosis is worth its requests. An idle device must cause no traffic on the network."""
         if not (await self._host.engine()).agent.has_current_views:
             return True
-        silence = await asyncio.to_thread(lost_contact, self._host.options.home_folder)
-        return silence is not None and silence.stops_sync
+        # The only tracker keeps sending heartbeats to its own device if its disk is full, or if nobody else reaches it.
+        return await asyncio.to_thread(is_only_tracker, self._host.options.home_folder)
 
     async def _follow_session(self) -> None:
         """If the user has logged in to a desktop since the last attempt, connect to it and end the backoff."""

@@ -11,6 +11,7 @@ from typing import Final
 
 from cluster.api import types as t
 from cluster.client.errors import TrackerError
+from peer.errors import OutageError
 from peer.manifest_pages import LaterFormatError
 from trimaran.errors import (
     ConflictError,
@@ -28,7 +29,7 @@ from trimaran.version import __version__
 
 
 def file_unknown() -> TrimaranError:
-    return UnavailableError(
+    return OutageError(
         "The trackers are unreachable or have no quorum, and this device has no cached information about the file.",
         code="cluster-unavailable",
         hint=f"Check the trackers: {command_line('cluster status')}",

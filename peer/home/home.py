@@ -38,7 +38,7 @@ from pathlib import Path
 import msgspec
 
 from cluster.api.signatures import signer_of
-from cluster.client.health import Location
+from cluster.client.faults import Location
 from peer.home.state_db import write_format_number
 from peer.manifest import Manifest
 from peer.manifest_folder import HASH_GLOB, PAGE_SUFFIX, ManifestFolder

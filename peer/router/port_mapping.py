@@ -19,7 +19,7 @@ from typing import Final
 from peer.router import nat_pmp
 from peer.router.mapping import Mapping, NoPublicAddressError, RejectedError
 from trimaran.network.monitor import NetworkMonitor
-from trimaran.reports import Diagnosis
+from trimaran.reports import Diagnosis, Fault
 
 log = logging.getLogger("trimaran.peer.router")
 
@@ -37,11 +37,14 @@ async def _request_by_upnp(port: int, external_port: int, seconds: int) -> Mappi
 
 def _diagnose(errors: list[OSError]) -> Diagnosis:
     """Word why no protocol has given a public address. A router that has answered needs no advice to turn UPnP on."""
-    code, cause = "router-silent", "The router does not answer the request to let others reach this device."
+    code, cause = (
+        Fault.ROUTER_SILENT,
+        "The router does not answer the request to let others reach this device.",
+    )
     remedy = "Turn on UPnP in the router's settings, or ask its administrator."
     details = [f"The router opened no port: {'; '.join(dict.fromkeys(map(str, errors)))}."]
     if any(isinstance(error, NoPublicAddressError) for error in errors):
-        code = "router-behind-nat"
+        code = Fault.ROUTER_BEHIND_NAT
         cause = (
             "People in other networks cannot reach this device, because your router has no public address."
         )
@@ -50,7 +53,7 @@ def _diagnose(errors: list[OSError]) -> Diagnosis:
         )
         details.append("A device in another network can accept the connections instead.")
     elif any(isinstance(error, RejectedError) for error in errors):
-        code, cause = "router-rejects", "The router refuses to let others reach this device."
+        code, cause = Fault.ROUTER_REJECTS, "The router refuses to let others reach this device."
         remedy = "Allow port mappings for this device in the router's settings, or ask its administrator."
     return Diagnosis(code=code, cause=cause, remedy=remedy, details=details)
 

@@ -13,12 +13,13 @@ from typing import Annotated, Final
 from msgspec import Meta, Struct
 
 from cluster.api import types as t
+from peer.errors import OutageError
 from peer.paths import conflict_original_path, covering_path, path_in_share
 from peer.rpc import offline
 from peer.rpc.host import Host
 from peer.rpc.shares import history, restore, versions
 from peer.storage.index import TrashReason, TrashRow
-from trimaran.errors import TrimaranError, UnavailableError
+from trimaran.errors import TrimaranError
 from trimaran.formatting import format_user
 
 ShareCount = Annotated[int, Meta(ge=1, le=10_000)]
@@ -154,7 +155,7 @@ def _only_on_this_device(trashed: list[TrashRow], deleted: set[str]) -> list[Row
 
 async def _newest_first(host: Host, group: str) -> list[t.FileView]:
     if await offline.is_outage_confirmed(host):
-        raise UnavailableError("The trackers are unreachable or have no quorum.", code="cluster-unavailable")
+        raise OutageError("The trackers are unreachable or have no quorum.", code="cluster-unavailable")
     async with host.account() as account:
         return sorted((await account.trackers.list_files(group)).files, key=lambda head: -head.version_id)
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+from pathlib import Path
 from typing import Any, cast
 
 import msgspec
@@ -11,8 +13,9 @@ from cluster.api.tracker_health import Unready
 from cluster.api.types import NodeView, Status, StatusResponse
 from cluster.client.client import TrackerClient
 from cluster.client.errors import Unavailable
-from cluster.client.health import Reader, diagnose_cluster, summarize_cluster
+from cluster.client.faults import Reader, diagnose_cluster, summarize_cluster
 from cluster.client.survey import ClusterStatus, fetch_status
+from trimaran.reports import Fault
 from trimaran_cli.commands.operating.cluster_status import print_status
 from trimaran_cli.output import Output
 
@@ -28,6 +31,7 @@ class Nodes:
         self.claims_quorum = False  # Whether a node reports a quorum even if most nodes are down.
         self.passes_barrier = False
         self.are_in_homes = False
+        self.own_addresses: list[str] = []
 
     find_node = TrackerClient.find_node
 
@@ -66,6 +70,7 @@ class Nodes:
             reason=reason,
             nodes=views,
             version="1.2",
+            addresses=self.own_addresses,
             state_digest=self.digests.get(node_id, 5),
             state_digest_at_ms=1000,
         )
@@ -201,7 +206,7 @@ async def test_a_tracker_works_if_the_others_are_connected_to_it(
 @pytest.mark.parametrize(
     ("count", "reasons", "summary"),
     [
-        (1, {"n1": "disk full"}, "0 of 1 working: no quorum, so changes wait"),
+        (1, {"n1": "disk full"}, "0 of 1 working, so changes wait"),
         (2, {}, "2 of 2 online; failover needs 3"),
         (2, {"n2": "down"}, "1 of 2 online: no quorum, so changes wait"),
         (3, {}, "3 of 3 online; tolerates 1 failure"),
@@ -214,3 +219,45 @@ async def test_the_summary_counts_only_working_trackers(
     count: int, reasons: dict[str, str], summary: str
 ) -> None:
     assert summarize_cluster(await Nodes(count, **reasons).shown()) == summary
+
+
+@pytest.mark.parametrize(
+    ("reason", "code", "stops_sync"),
+    [
+        (Unready.CLONED, "tracker-cloned", False),
+        (Unready.FORMER_CA, "tracker-former-ca", True),
+        ("stopping", "tracker-not-ready", True),
+        ("a reason of a later release", "tracker-not-ready", True),
+    ],
+)
+async def test_the_reason_of_the_only_node_has_a_code(reason: str, code: str, stops_sync: bool) -> None:
+    [problem] = (await Nodes(1, n1=reason).shown()).problems
+    assert (problem.code, problem.stops_sync) == (code, stops_sync)
+
+
+async def test_a_faulty_server_behind_a_load_balancer_does_not_stop_sync() -> None:
+    nodes = Nodes(3, n1="disk full", n2="in a cafe", n3="in a cafe")
+    nodes.claims_quorum = nodes.passes_barrier = True
+    [problem] = (await nodes.shown()).problems
+    assert (problem.code, problem.stops_sync) == ("tracker-disk-full", False)
+
+
+async def test_no_removal_is_advised_without_a_quorum() -> None:
+    status = await Nodes(3, n3="down").shown()
+    assert "cluster remove n3" in status.problems[0].text
+    problems = diagnose_cluster(msgspec.structs.replace(status, quorum=False), Reader())
+    assert "cluster remove" not in " ".join(problem.text for problem in problems)
+
+
+async def test_a_laptop_with_an_earlier_release_is_not_called_a_server() -> None:
+    nodes = Nodes(1, n1="disk full")
+    nodes.own_addresses = ["http://n1"]
+    [problem] = (await nodes.shown()).problems
+    assert "a member's device" in problem.cause and "administrator" not in problem.remedy
+
+
+def test_troubleshooting_explains_every_code() -> None:
+    text = (Path(__file__).parents[2] / "docs/troubleshooting.md").read_text()
+    section = text.partition("## Problems in status")[2].partition("\n## ")[0]
+    cells = [line.split("|")[1] for line in section.splitlines() if line.startswith("| `")]
+    assert set(re.findall("`(.+?)`", "".join(cells))) == set(Fault)

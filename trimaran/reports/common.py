@@ -49,11 +49,38 @@ class NetworkPath(StrEnum):
     RELAYED = "relayed"
 
 
+class Fault(StrEnum):
+    """The codes of a `Diagnosis`, which docs/troubleshooting.md explains."""
+
+    NO_NETWORK = "no-network"
+    TRACKER_STOPPED = "tracker-stopped"
+    TRACKER_UNREACHABLE = "tracker-unreachable"
+    TRACKER_MOVED = "tracker-moved"
+    NO_CONTACT = "no-contact"
+    TRACKER_CUT_OFF = "tracker-cut-off"
+    NO_QUORUM = "no-quorum"
+    TRACKER_DISK_FULL = "tracker-disk-full"
+    TRACKER_DISK_SLOW = "tracker-disk-slow"
+    TRACKER_DISK_STALLED = "tracker-disk-stalled"
+    TRACKER_CLOCK = "tracker-clock"
+    CLOCK = "clock"
+    TRACKER_SPACE_LOW = "tracker-space-low"
+    TRACKER_NOT_JOINED = "tracker-not-joined"
+    TRACKER_NOT_READY = "tracker-not-ready"
+    TRACKER_FORMER_CA = "tracker-former-ca"
+    TRACKER_CLONED = "tracker-cloned"
+    ROLLED_BACK = "rolled-back"
+    PROXY = "proxy"
+    ROUTER_SILENT = "router-silent"
+    ROUTER_REJECTS = "router-rejects"
+    ROUTER_BEHIND_NAT = "router-behind-nat"
+
+
 class Diagnosis(FrozenStruct):
     """A lasting fault of the trackers, or of this device's way to them. `code` is stable, and the wording may change."""
 
-    code: str  # docs/troubleshooting.md lists the codes.
-    cause: str  # One sentence, which names the device.
+    code: str  # A `Fault`. A later release may add others.
+    cause: str  # One sentence, which names the device if the fault is that of a device.
     remedy: str  # One step, which names the person who can take it.
     stops_sync: bool = False
     trackers: list[str] = []  # The node ids of the trackers that have the fault.

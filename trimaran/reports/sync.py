@@ -227,7 +227,7 @@ class SyncFolder(FolderOptions, FolderKind):
     # The space that the history of all folders may take on this device. Set only by `sync.add`.
     history_budget_bytes: int = 0
 
-    def given(self, problems: Iterable[Diagnosis]) -> SyncFolder:
+    def with_outage(self, problems: Iterable[Diagnosis]) -> SyncFolder:
         """Return this report, as offline instead of up to date if one of the problems stops sync."""
         if self.sync_state is SyncState.UP_TO_DATE and any(problem.stops_sync for problem in problems):
             return msgspec.structs.replace(self, sync_state=SyncState.OFFLINE)

@@ -3,6 +3,7 @@ from __future__ import annotations
 from trimaran.errors import Exit
 from trimaran.hints import command_line
 from trimaran.reports import NetworkCheck, NetworkPath
+from trimaran_cli.commands.common.clusters import note_other_clusters
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 
 
@@ -28,6 +29,7 @@ def netcheck(peer: str = "", /, *, common: CommonOptions = DEFAULTS) -> int:
     lines = [line for check in checks for line in _lines(check)]
     lines += [f"{problem.cause} {problem.remedy}" for check in checks for problem in check.problems]
     common.output.result(checks, lines)
+    note_other_clusters(common)
     reached_kinds = {check.kind for check in checks if check.is_reachable}
     return 0 if reached_kinds == {check.kind for check in checks} else Exit.CLUSTER_UNAVAILABLE
 

@@ -71,6 +71,10 @@ class StatusResponse(ApiResponse):
     # For operators and nodes: the Raft addresses of the nodes that have used an invite but have not joined, by id.
     joining: dict[str, str] = msgspec.field(default_factory=dict)
 
+    def is_in_home(self, node: NodeView) -> bool:
+        """Return whether a node runs in a home. Before release 1.2, a node says that only of itself."""
+        return node.addresses != [] or (node.id == self.node and bool(self.addresses))
+
 
 @Route("GET", "/v1/status", Access.OPEN)
 class Status(Operation[StatusResponse]):

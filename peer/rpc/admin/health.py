@@ -1,8 +1,8 @@
 """Diagnoses why this device cannot sync, or soon may not: its network, the trackers, and the way between them.
 
-`status`, `cluster status`, `netcheck`, a failed command, the web UI and notifications all show the result of
-`check_health`. It asks the trackers anew each time, and works without a daemon. The faults of the trackers themselves
-are worded in `cluster.client.health`.
+`status`, `netcheck`, a failed command, the web UI and notifications show the result of `check_health`. `cluster status`
+and the operators' commands need no daemon, so they call its core, `check_trackers`, which omits the router and a
+rollback. The faults of the trackers themselves are worded in `cluster.client.faults`.
 """
 
 from __future__ import annotations
@@ -19,8 +19,7 @@ from msgspec.structs import replace
 from cluster.client.client import TrackerClient
 from cluster.client.diagnosis import describe_failure
 from cluster.client.errors import TrackerError, Unavailable
-from cluster.client.health import (
-    UNREACHABLE,
+from cluster.client.faults import (
     Location,
     Reader,
     as_cause,
@@ -53,20 +52,18 @@ from trimaran.hints import SWITCH_LABEL, command_line
 from trimaran.home import lock_holder, tracker_folder
 from trimaran.network.addresses import host_and_port, is_loopback, is_loopback_url, is_private, is_private_url
 from trimaran.network.own_addresses import has_network, is_in_local_subnet
-from trimaran.reports import Diagnosis, NetworkCheck
+from trimaran.reports import Diagnosis, Fault, NetworkCheck
 from trimaran.settings import HomeOptions, is_cluster_of_home
 
 FIRST_RESPONSE_SECONDS: Final = 3.0
 STEP_SECONDS: Final = 2.0  # For each further node, and for each step of a connection that has failed.
 SILENCE: Final = timedelta(minutes=2)  # An online peer contacts its tracker several times a minute.
 NO_NETWORK: Final = Diagnosis(
-    code="no-network",
+    code=Fault.NO_NETWORK,
     cause=as_cause("this device has no network connection", stops_sync=True),
     remedy="Connect it to a network.",
     stops_sync=True,
 )
-_MOVED: Final = "tracker-moved"
-_NO_CONTACT: Final = "no-contact"
 
 
 class Health(NamedTuple):
@@ -83,7 +80,7 @@ class Health(NamedTuple):
     def summary(self) -> str:
         if self.cluster is None:
             return "none reachable, so changes wait"
-        if any(problem.code in (_MOVED, _NO_CONTACT) for problem in self.problems):
+        if any(problem.code in (Fault.TRACKER_MOVED, Fault.NO_CONTACT) for problem in self.problems):
             return "the only one runs here, but no other member reaches it"
         return summarize_cluster(self.cluster)
 
@@ -94,8 +91,11 @@ class _Device(NamedTuple):
     reader: Reader
     cluster: HomeCluster | None
     has_network: bool
-    tracker_log: Path | None  # Set if the home has a tracker whose process is not running.
+    stopped_tracker_log: Path | None  # None unless the home has a tracker whose process is not running.
     lost_contact: Diagnosis | None
+
+
+_running_checks: Final[dict[Host, asyncio.Task[Health]]] = {}
 
 
 async def check_health(host: Host) -> Health:
@@ -126,7 +126,7 @@ async def check_trackers(
         device = _Device(Reader(), None, await asyncio.to_thread(has_network), None, None)
     else:
         device = await asyncio.to_thread(_examine_device, home)
-        if (account := await asyncio.to_thread(saved_login, home)) is not None:
+        if not is_operator and (account := await asyncio.to_thread(saved_login, home)) is not None:
             client = client.with_login(account.login)  # Only the team learns whose and where the laptops are.
     device = device._replace(reader=device.reader._replace(is_operator=is_operator))
     cluster: ClusterStatus | None
@@ -136,9 +136,11 @@ async def check_trackers(
         )
     except TrackerError as error:
         checks = await client.diagnose(STEP_SECONDS)
-        cluster, problems = None, [await asyncio.to_thread(_explain_silence, checks, device, error)]
+        cluster, problems = None, await asyncio.to_thread(_explain_silence, checks, device, error)
     else:
-        problems = diagnose_cluster(cluster, device.reader, is_own_stopped=device.tracker_log is not None)
+        problems = diagnose_cluster(
+            cluster, device.reader, is_own_stopped=device.stopped_tracker_log is not None
+        )
         if device.lost_contact is not None and not any(problem.stops_sync for problem in problems):
             problems.append(device.lost_contact)
     problems = _outages_first(_with_local_cause(problem, device, client.trackers) for problem in problems)
@@ -151,8 +153,16 @@ async def explain_error(host: Host, error: TrimaranError) -> TrimaranError:
         with suppress(
             TrimaranError
         ):  # No tracker is configured, so the error concerns the cluster of an invite.
-            return with_diagnosis(error, (await check_health(host)).outage)
+            return with_diagnosis(error, (await _shared_check(host)).outage)
     return error
+
+
+async def _shared_check(host: Host) -> Health:
+    """Return the result of the check that is running, or of a new one. An outage can fail thousands of calls at once."""
+    if (check := _running_checks.get(host)) is None:
+        check = _running_checks[host] = asyncio.create_task(check_health(host))
+        check.add_done_callback(lambda _: _running_checks.pop(host))
+    return await asyncio.shield(check)
 
 
 def with_diagnosis(error: TrimaranError, outage: Diagnosis | None) -> TrimaranError:
@@ -184,10 +194,10 @@ def _examine_device(home: Path) -> _Device:
 
 def _with_local_cause(problem: Diagnosis, device: _Device, urls: Sequence[str]) -> Diagnosis:
     """Replace or extend a problem with what this device knows about itself."""
-    if problem.code == "tracker-stopped":
-        return replace(problem, details=[f"Its log is {device.tracker_log}"])
-    is_remote = problem.code == _MOVED or (
-        problem.code == UNREACHABLE and not all(map(is_loopback_url, urls))
+    if problem.code == Fault.TRACKER_STOPPED:
+        return replace(problem, details=[f"Its log is {device.stopped_tracker_log}"])
+    is_remote = problem.code == Fault.TRACKER_MOVED or (
+        problem.code == Fault.TRACKER_UNREACHABLE and not all(map(is_loopback_url, urls))
     )
     return NO_NETWORK if is_remote and problem.stops_sync and not device.has_network else problem
 
@@ -204,7 +214,7 @@ def lost_contact(home: Path) -> Diagnosis | None:
         if datetime.now(UTC) - last < SILENCE:
             return None
         return Diagnosis(
-            code=_NO_CONTACT,
+            code=Fault.NO_CONTACT,
             cause=f"The group depends on this device, and no other member has reached it since {format_time(last)}.",
             remedy="If their devices are on, check this device's firewall.",
         )
@@ -216,7 +226,7 @@ def lost_contact(home: Path) -> Diagnosis | None:
         case _:
             remedy = "If a member's device is on and does not find it within minutes, send that member a new invite."
     return Diagnosis(
-        code=_MOVED,
+        code=Fault.TRACKER_MOVED,
         cause="Sync has stopped: the group depends on this device, and no other member has reached it since it has changed networks or got a new address.",
         remedy=remedy,
         stops_sync=True,
@@ -228,17 +238,25 @@ def lost_contact(home: Path) -> Diagnosis | None:
     )
 
 
-def _explain_silence(checks: list[NetworkCheck], device: _Device, error: TrackerError) -> Diagnosis:
+def _explain_silence(checks: list[NetworkCheck], device: _Device, error: TrackerError) -> list[Diagnosis]:
     """Diagnose a cluster of which no node has responded, from the `checks` of the way to each URL. Blocks."""
+    reader, locations = device.reader, device.cluster.locations() if device.cluster else []
+    if device.stopped_tracker_log is None:
+        return [_explain_unreachable(locations, checks, device, error)]
+    own = Location(reader.node_id or "", is_in_home=True)
+    stopped = describe_fault(Fault.TRACKER_STOPPED, [own], reader, stops_sync=True)
+    others = [location for location in locations if location.id not in ("", own.id)]
+    return [stopped, _explain_unreachable(others, checks, device, error)] if others else [stopped]
+
+
+def _explain_unreachable(
+    locations: list[Location], checks: list[NetworkCheck], device: _Device, error: TrackerError
+) -> Diagnosis:
     reader, cluster = device.reader, device.cluster
-    locations = cluster.locations() if cluster else []
-    if device.tracker_log is not None:
-        own = Location(reader.node_id or "", is_in_home=True)
-        return describe_fault("tracker-stopped", [own], reader, stops_sync=True)
     if reachable := next((check for check in checks if check.is_reachable), None):
         hints = [step.hint for step in reachable.steps if step.hint]
         details = [f"A tracker accepts connections, but the request has failed: {error.message}", *hints]
-        return describe_fault(UNREACHABLE, locations, reader, stops_sync=True, details=details)
+        return describe_fault(Fault.TRACKER_UNREACHABLE, locations, reader, stops_sync=True, details=details)
     # Old addresses fail early, so the attempt that got furthest says the most.
     current_urls = cluster.node_urls if cluster else ()
     furthest = max(
@@ -250,10 +268,10 @@ def _explain_silence(checks: list[NetworkCheck], device: _Device, error: Tracker
         ),
     )
     problem = describe_fault(
-        UNREACHABLE, locations, reader, stops_sync=True, details=[describe_failure(furthest)]
+        Fault.TRACKER_UNREACHABLE, locations, reader, stops_sync=True, details=[describe_failure(furthest)]
     )
     step = next(step for step in furthest.steps if not step.is_ok)
-    if step.name in ("proxy", "clock"):  # The other steps do not tell on which side the fault is.
+    if step.name in (Fault.PROXY, Fault.CLOCK):  # The other steps do not tell on which side the fault is.
         clause = f"{name_trackers(locations, reader)} cannot be reached ({step.name}: {step.detail})"
         return replace(
             problem, code=step.name, cause=as_cause(clause, stops_sync=True), remedy=step.hint, details=[]

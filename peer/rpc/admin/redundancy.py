@@ -15,7 +15,7 @@ from urllib.parse import urlsplit
 import msgspec
 
 from cluster.api import types as t
-from cluster.client.health import Location, Reader, diagnose_cluster, name_trackers, working_voters
+from cluster.client.faults import Location, Reader, diagnose_cluster, name_trackers, working_voters
 from cluster.client.survey import ClusterStatus, NodeStatus, fetch_status
 from peer.embedded_tracker.node import tracker_node_id
 from peer.rpc.admin.replication import device_label, device_name

@@ -32,7 +32,7 @@ from state_machine.schema.views import TrackerOfferView
 from trimaran import reports as r
 from trimaran.client import Client
 from trimaran.errors import ConflictError, NotFoundError, UnavailableError, usage_error
-from trimaran.hints import command_line
+from trimaran.hints import SWITCH_LABEL, command_line
 from trimaran.home import has_tracker, tracker_folder
 from trimaran.rpc.devices import Devices
 from trimaran.spelling import closest_name
@@ -239,7 +239,7 @@ async def _find_any(
     raise UnavailableError(
         "This device cannot connect to any other tracker, so it could not sync without its own. Nothing was changed.",
         code="cluster-unavailable",
-        hint="On another device with a tracker, turn on “Allow connections from other networks”.",
+        hint=f"On another device with a tracker, turn on “{SWITCH_LABEL}”.",
     )
 
 

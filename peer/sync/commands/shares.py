@@ -18,7 +18,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from peer.errors import path_as_utf8, require_valid_name, translated_errors
+from peer.errors import OutageError, path_as_utf8, require_valid_name, translated_errors
 from peer.home.records import GetRequest, GroupKey, ShareRequest
 from peer.sharing.offers import Offers
 from peer.storage.trash import location
@@ -221,7 +221,7 @@ class Shares:
                 # The planner settles an earlier pending version first, and that needs a tracker.
                 is_delayed = live.copy.pending and not isinstance(live.step, Share)
                 if is_delayed and self._agent.trackers_unreachable:
-                    raise UnavailableError("No tracker is reachable.", code="cluster-unavailable")
+                    raise OutageError("No tracker is reachable.", code="cluster-unavailable")
         finally:
             live.listeners.remove(on_progress)
             if live.copy.request is request:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import itertools
 import os
+import re
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import dataclass
@@ -111,9 +112,10 @@ def wait_for_cause(says: Says) -> Any:
     if says.stops_sync:
         assert all(folder["sync_state"] != "up-to-date" for folder in status["synced_folders"])
     if says.code != "not-running" and (says.stops_sync or says.code in BREAKS_A_TRACKER):
-        assert "tolerates" not in status["trackers_health"] and not status["trackers_health"].startswith(
-            "1 of 1 online"
+        assert re.search(
+            "changes wait|would block changes|no other member reaches it", status["trackers_health"]
         )
+        # Without a quorum there is no report.
         assert all(report["availability"]["answer"] == "no" for report in status["redundancy"])
     return status
 
@@ -228,16 +230,24 @@ def a_member_leaves_the_trackers_network(internet: Internet) -> Iterator[list[Sa
 @fault
 def a_member_has_no_network(internet: Internet) -> Iterator[list[Says]]:
     _, ana, ben = pair(internet)
-    run_on(ben.person.host, "ip address flush dev eth0")  # A DHCP client does this when the link is lost.
+    run_on(ben.person.host, "ip link set eth0 down")
     (ana.folder / "new").write_text("new")
     yield [
         Says(ben.person, "no-network", ("Connect",), stops_sync=True),
         Says(ana.person, "at-risk", ("ben",)),
     ]
-    run_on(
-        ben.person.host,
-        f"ip address add {ben.person.host.address}/24 dev eth0; ip route add default via 192.168.1.1",
-    )
+    run_on(ben.person.host, "ip link set eth0 up; ip route add default via 192.168.1.1")
+
+
+@fault
+def the_only_trackers_laptop_has_no_network(internet: Internet) -> Iterator[list[Says]]:
+    _, ana, ben = pair(internet)
+    run_on(ana.person.host, "ip link set eth0 down")
+    yield [
+        Says(ana.person, "no-network", ("Connect",), stops_sync=True),
+        Says(ben.person, "tracker-unreachable", ("ana's device",), stops_sync=True),
+    ]
+    run_on(ana.person.host, "ip link set eth0 up; ip route add default via 192.168.1.1")
 
 
 @fault
@@ -424,6 +434,7 @@ def a_new_server_cannot_be_reached_at_its_raft_address(internet: Internet) -> It
             assert (
                 f"its Raft address {new.host.address}:7100" in server.operator.run("cluster", "status").stdout
             )
+        assert first.operator.answer("cluster", "status")["problems"][0]["code"] == "tracker-not-joined"
         assert orjson.loads(first.get("/v1/status"))["joining"] == {}
         yield [Says(team.ana), Says(team.ben)]  # Nothing has changed for the members.
     wait_until(

@@ -10,9 +10,13 @@ import shutil
 import sys
 from collections.abc import AsyncIterator
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 
+from cluster.client.faults import Location, Reader, describe_fault
+from peer.daemon import notifications
+from peer.rpc.admin.health import Health
 from peer.web.file_manager import reveal
 from testkit.files import write
 from testkit.peers.devices import Device, Devices, fast
@@ -225,3 +229,16 @@ async def test_a_service_that_starts_before_the_desktop_finds_it(
     await desktop.click()
     await until(lambda: opened.read_text().endswith("/group/boats/people\n"))
     assert [line.split()[0] for line in opened.read_text().splitlines()] == ["wayland-7"] * 2
+
+
+async def test_the_owner_of_the_only_tracker_is_told_of_its_fault_although_heartbeats_arrive(
+    desktop: Desktop, devices: Devices, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    reader = Reader("ana", "n1")
+    problem = describe_fault("tracker-disk-full", [Location("n1", is_in_home=True)], reader, stops_sync=True)
+    monkeypatch.setattr(notifications, "is_only_tracker", lambda home: True)
+    monkeypatch.setattr(
+        notifications, "check_health", AsyncMock(return_value=Health(None, [problem], reader))
+    )
+    await devices.add("ana", timings=fast(notice_seconds=0.05, stuck_seconds=0.2))
+    await desktop.until_shown("The tracker on this device ran out of disk space")

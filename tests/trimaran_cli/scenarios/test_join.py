@@ -112,6 +112,7 @@ def test_a_home_belongs_to_two_clusters(
     assert dan.answer("get", "choir/notes", "-o", str(tmp_path / "copy"), "--home", str(dan.home))["verified"]
     listed = dan.run("transfer", "list").stdout
     assert listed.index("crew") < listed.index("In another cluster") < listed.index("choir")
+    assert "in another cluster too" in dan.run("netcheck").stderr
 
     ana.answer("group", "config", "choir", "public_links", "true")
     dan.answer("link", "revoke", dan.answer("link", "create", "choir/notes")["id"])
@@ -131,6 +132,7 @@ def test_a_home_belongs_to_two_clusters(
     assert "in two clusters" in dan.rejection("share", str(tmp_path / "notes"), "--group", "choir")[1]
     dan.answer("stop")
     assert dan.answer("status", "--home", other_home)["pid"] is None
+    assert f"Start it: trimaran --home {other_home} start" in dan.run("status").stdout
 
 
 def test_invite_to_a_missing_group_suggests_creating_it(ana: Person) -> None:

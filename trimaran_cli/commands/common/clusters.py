@@ -8,6 +8,7 @@ import msgspec
 from trimaran.client import Client
 from trimaran.errors import TrimaranError
 from trimaran.hints import shell_line
+from trimaran.home import nested_homes
 from trimaran_cli.common_options import CommonOptions
 from trimaran_cli.output import Output
 
@@ -44,3 +45,11 @@ def show_each_cluster(
         else:
             out.result(first | {"other_clusters": others} if others else first, "")
     return exit_code
+
+
+def note_other_clusters(common: CommonOptions) -> None:
+    """Say how to see the home's other clusters, after a command that has shown only the first."""
+    for home in nested_homes(common.home_folder):
+        common.output.text_note(
+            f"This home is in another cluster too. To check that one, add: {shell_line('--home', home)}"
+        )

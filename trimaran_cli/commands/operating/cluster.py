@@ -33,6 +33,7 @@ from trimaran.home import has_tracker
 from trimaran.key_directories import make_key_directory
 from trimaran.network.addresses import is_private_url
 from trimaran_cli.commands.common.arguments import BasePort, GroupName, OperatorFolder, Yes
+from trimaran_cli.commands.common.clusters import note_other_clusters
 from trimaran_cli.commands.common.prompts import ask_text, confirm
 from trimaran_cli.commands.start import suggest_autostart
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
@@ -82,6 +83,7 @@ async def _poll_status(common: CommonOptions, *, watch: bool, count: int) -> int
     # What the previous poll saw: a summary of the status, or the code of its outage. Only changes are printed.
     last_seen: object = None
     printed = 0
+    note_other_clusters(common)
     options = with_remembered_cluster(common)
     # On a node's own machine, its certificate also shows what only operators may see.
     certificate = None if common.tracker_urls else remembered_node_certificate(common)

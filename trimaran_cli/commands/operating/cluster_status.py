@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from cluster.client.health import REPLACEMENT
+from cluster.client.faults import REPLACEMENT
 from cluster.client.survey import ClusterStatus, NodeStatus
 from trimaran.hints import command_line
 from trimaran_cli.output import Output, problem_lines

@@ -17,8 +17,8 @@ from cyclopts import Parameter
 
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
-from cluster.client.health import CLOCK_ERROR_MS_MAX, FORMER_CA, SPACE_LOW, Reader, diagnose_cluster
-from cluster.client.survey import ClusterStatus, fetch_status
+from cluster.client.faults import CLOCK_ERROR_MS_MAX
+from cluster.client.survey import ClusterStatus
 from cluster.node.config import NodeConfig, host_port, load_config
 from cluster.node.data_folder import ClusterIdentity, DataFolder
 from cluster.node.errors import ConfigError, NodeConflictError, NodeError
@@ -27,13 +27,16 @@ from cluster.node.recovery.saved_snapshots import PASSPHRASE_VARIABLE, find_snap
 from cluster.node.recovery.saved_state import SavedState, read_node, read_snapshot, snapshot_summary
 from cluster.node.recovery.sealed_key import unseal
 from peer.home.account import tracker_client
+from peer.rpc.admin.health import check_trackers
 from state_machine.cluster_version import CLUSTER_VERSION_MAX
 from state_machine.limits import DAY_MS
 from state_machine.queries import table_row_counts
 from state_machine.schema.timestamps import rfc3339
+from trimaran.errors import usage_error
 from trimaran.formatting import format_count, format_time
 from trimaran.hints import command_line
 from trimaran.home import expand_path, recorded_data_folder
+from trimaran.reports import Diagnosis, Fault
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.operator_access import with_cluster_of
 
@@ -41,7 +44,6 @@ from .cluster_status import REPLACE
 
 _SNAPSHOT_DAYS: Final = 2  # An older last snapshot causes a warning.
 _CONNECT_SECONDS: Final = 3.0
-_FIRST_RESPONSE_SECONDS: Final = 5.0
 
 
 async def doctor(
@@ -70,6 +72,8 @@ async def doctor(
     target = expand_path(path) if path else recorded_data_folder(common.home_folder)
     if target is not None:
         DataFolder(target).require_access()
+        if path and not target.exists():
+            raise usage_error(f"{target} does not exist.", "Check the path, and whether its disk is mounted.")
     if path and target is not None and not DataFolder(target).settings.exists():
         findings, saved = _check_snapshot(find_snapshot(target))
     else:
@@ -155,14 +159,11 @@ def _check_state(state: SavedState) -> Finding:
 async def _check_cluster(common: CommonOptions, config: NodeConfig, now: datetime) -> list[Finding]:
     node = config.folder
     async with tracker_client(common, certificate=(node.certificate, node.key)) as client:
-        try:
-            status = await fetch_status(
-                client.with_timeout(_FIRST_RESPONSE_SECONDS), node_seconds_max=_CONNECT_SECONDS
-            )
-        except TrackerError as error:
-            hint = f"Start the nodes: {command_line('tracker run', data_dir='DIR')}"
-            return [Finding("nodes", Severity.BROKEN, error.message, hint)]
-        findings = [*_check_status(status), await _check_addresses(status)]
+        health = await check_trackers(client, common, is_operator=True, node_seconds=_CONNECT_SECONDS)
+        findings = list(map(_as_finding, health.problems))
+        if (status := health.cluster) is None:
+            return findings
+        findings += [*_check_status(status), await _check_addresses(status)]
         try:
             findings += await _check_operators_and_snapshot(client, now)
         except TrackerError as error:
@@ -172,21 +173,28 @@ async def _check_cluster(common: CommonOptions, config: NodeConfig, now: datetim
         return findings
 
 
+def _as_finding(problem: Diagnosis) -> Finding:
+    name = "space quota" if problem.code == Fault.TRACKER_SPACE_LOW else "nodes"
+    is_broken = problem.stops_sync or problem.code == Fault.TRACKER_FORMER_CA
+    # The other details end with commands, which a table cannot show well.
+    reasons = [line for line in problem.details if line.partition(": ")[0] in problem.trackers]
+    found = " ".join([problem.cause, *reasons])
+    return Finding(name, Severity.BROKEN if is_broken else Severity.WARNING, found, problem.remedy)
+
+
 def _check_status(status: ClusterStatus) -> Iterator[Finding]:
-    problems = diagnose_cluster(status, Reader(is_operator=True))
-    for problem in problems:
-        is_broken = problem.stops_sync or problem.code == FORMER_CA
-        name = "space quota" if problem.code == SPACE_LOW else "nodes"
-        found = " ".join([problem.cause, *problem.details[: len(problem.trackers)]])
-        yield Finding(name, Severity.BROKEN if is_broken else Severity.WARNING, found, problem.remedy)
-    if all(problem.code == SPACE_LOW for problem in problems):
+    """Yield the findings that are not problems of the diagnosis."""
+    problems = status.problems
+    if all(problem.code == Fault.TRACKER_SPACE_LOW for problem in problems):
         found = "the only node is ready" if len(status.nodes) == 1 else f"all {len(status.nodes)} are ready"
         if status.tolerates_one_failure:
             yield Finding("nodes", Severity.OK, f"{found}; one more may fail")
         else:
             advice = "Run three or five nodes, so that one may fail." if len(status.nodes) < 3 else ""
             yield Finding("nodes", Severity.WARNING, found, advice)
-    if status.space_used_percent is not None and all(problem.code != SPACE_LOW for problem in problems):
+    if status.space_used_percent is not None and all(
+        problem.code != Fault.TRACKER_SPACE_LOW for problem in problems
+    ):
         yield Finding("space quota", Severity.OK, f"{status.space_used_percent} % used")
 
     wrong = max(status.nodes, key=lambda node: abs(node.clock_ahead_ms))

@@ -1,7 +1,11 @@
 """Diagnoses the cluster from its status: which tracker has which fault, and who can do what about it.
 
-This is the only place that words those faults. Every sentence is written for a member who knows only that a tracker
-keeps the group in sync. What an operator needs beyond that goes into the details.
+Every sentence is written for a member who knows only that a tracker keeps the group in sync. What an operator needs
+beyond that, such as the node's own reason, goes into the details.
+
+A node is *working* if it serves, or would do so with a quorum. The cluster is *blocked* if no majority is working. It
+can be blocked although Raft has a quorum, as with a full disk, and can lack a quorum although it is not blocked, as in
+a partition. Both stop sync.
 """
 
 from __future__ import annotations
@@ -13,14 +17,11 @@ from cluster.api.tracker_health import Unready
 from cluster.client.survey import ClusterStatus, NodeStatus
 from trimaran.formatting import format_count, format_device
 from trimaran.hints import command_line
-from trimaran.reports import Diagnosis
+from trimaran.reports import Diagnosis, Fault
 
 CLOCK_ERROR_MS_MAX: Final = 5_000
 # One user alone can fill half of the quota. The alert in `deploy/prometheus` has the same threshold.
 SPACE_WARNING_PERCENT: Final = 40
-UNREACHABLE: Final = "tracker-unreachable"
-FORMER_CA: Final = "tracker-former-ca"
-SPACE_LOW: Final = "tracker-space-low"
 REPLACEMENT: Final = (
     f"`{command_line('cluster remove', 'NODE')}`, then `{command_line('invite create', tracker=True)}`"
 )
@@ -47,29 +48,33 @@ class Location(NamedTuple):
         return cls(node.id, node.is_in_home, node.user, node.device)
 
 
-class _Fault(NamedTuple):
+class _Wording(NamedTuple):
     predicate: str  # It follows "The tracker on ..." as well as "The trackers on ...".
     action: str  # An imperative that starts in lower case.
     is_working: bool = False  # Whether a tracker with this fault still serves.
 
 
-_FAULTS: Final = {
-    "tracker-stopped": _Fault("is not running", f"start it: {command_line('start')}"),
-    UNREACHABLE: _Fault("cannot be reached", "start the tracker, or check its network"),
-    "tracker-disk-full": _Fault("ran out of disk space", "free up space on that disk"),
-    "tracker-disk-stalled": _Fault("cannot write to a disk that hangs", "check that disk"),
-    "tracker-clock": _Fault("cannot work with a wrong clock", "correct that clock"),
-    "tracker-cut-off": _Fault("cannot connect to the other trackers", "check that network and its firewall"),
-    FORMER_CA: _Fault("missed a change of the team's keys", f"replace it: {REPLACEMENT}"),
-    "tracker-cloned": _Fault("ran twice with the same data", "stop one of the two copies", is_working=True),
-    "tracker-disk-slow": _Fault("may time out on a slow disk", "check that disk", is_working=True),
-    "tracker-not-ready": _Fault("cannot serve yet", "read the tracker's log if this lasts", is_working=True),
+_WORDINGS: Final[dict[str, _Wording]] = {
+    Fault.TRACKER_STOPPED: _Wording("is not running", f"start it: {command_line('start')}"),
+    Fault.TRACKER_UNREACHABLE: _Wording("cannot be reached", "start the tracker, or check its network"),
+    Fault.TRACKER_DISK_FULL: _Wording("ran out of disk space", "free up space on that disk"),
+    Fault.TRACKER_DISK_STALLED: _Wording("cannot write to a disk that hangs", "check that disk"),
+    Fault.TRACKER_CLOCK: _Wording("cannot work with a wrong clock", "correct that clock"),
+    Fault.TRACKER_CUT_OFF: _Wording(
+        "cannot connect to the other trackers", "check that network and its firewall if this lasts"
+    ),
+    Fault.TRACKER_FORMER_CA: _Wording("missed a change of the team's keys", f"replace it: {REPLACEMENT}"),
+    Fault.TRACKER_CLONED: _Wording(
+        "ran twice with the same data", "stop one of the two copies", is_working=True
+    ),
+    Fault.TRACKER_DISK_SLOW: _Wording("may time out on a slow disk", "check that disk", is_working=True),
+    Fault.TRACKER_NOT_READY: _Wording("cannot serve at the moment", "read the tracker's log if this lasts"),
 }
 _CODE_BY_REASON: Final[dict[str, str]] = {
-    Unready.DISK_FULL: "tracker-disk-full",
-    Unready.DISK_STALLED: "tracker-disk-stalled",
-    Unready.CLONED: "tracker-cloned",
-    Unready.FORMER_CA: FORMER_CA,
+    Unready.DISK_FULL: Fault.TRACKER_DISK_FULL,
+    Unready.DISK_STALLED: Fault.TRACKER_DISK_STALLED,
+    Unready.CLONED: Fault.TRACKER_CLONED,
+    Unready.FORMER_CA: Fault.TRACKER_FORMER_CA,
 }
 
 
@@ -80,18 +85,21 @@ def diagnose_cluster(
     nodes_by_code: dict[str, list[NodeStatus]] = {}
     for node in status.nodes:
         is_stopped = is_own_stopped and node.id == reader.node_id
-        if code := "tracker-stopped" if is_stopped else _fault_code(node, status):
+        if code := Fault.TRACKER_STOPPED if is_stopped else _fault_code(node, status):
             nodes_by_code.setdefault(code, []).append(node)
     working = working_voters(status)
-    # A majority is of no use if this device reaches none of it.
-    is_blocked = _tolerated_failures(status) < 0 or all(node.is_indirect for node in working)
+    # A majority in homes is of no use if this device reaches none of it. A load balancer finds the working servers.
+    is_blocked = _tolerated_failures(status) < 0 or all(
+        node.is_indirect and node.is_in_home for node in working
+    )
+    can_change = status.quorum and not is_blocked
     problems = [
         describe_fault(
             code,
             [Location.of(node) for node in nodes],
             reader,
-            stops_sync=is_blocked and not _FAULTS[code].is_working and any(node.is_voter for node in nodes),
-            details=[line for node in nodes for line in _details(code, node, has_quorum=not is_blocked)],
+            stops_sync=is_blocked and not _WORDINGS[code].is_working and any(node.is_voter for node in nodes),
+            details=[line for node in nodes for line in _details(code, node, can_change=can_change)],
         )
         for code, nodes in nodes_by_code.items()
     ]
@@ -100,9 +108,9 @@ def diagnose_cluster(
     return [*problems, *_joining(status), *_space(status, reader)]
 
 
-def _details(code: str, node: NodeStatus, *, has_quorum: bool) -> list[str]:
+def _details(code: str, node: NodeStatus, *, can_change: bool) -> list[str]:
     lines = [f"{node.id}: {node.reason or 'its disk is slow: writes take several seconds'}."]
-    if code == UNREACHABLE and has_quorum:  # Without a quorum, no node can be removed.
+    if code == Fault.TRACKER_UNREACHABLE and can_change:  # Otherwise no node can be removed.
         command = command_line("cluster remove", node.id)
         if node.is_in_home:
             command = command_line("device lost", f"{node.user or 'USER'}/{node.device or 'DEVICE'}")
@@ -114,11 +122,11 @@ def describe_fault(
     code: str, locations: Sequence[Location], reader: Reader, *, stops_sync: bool, details: Sequence[str] = ()
 ) -> Diagnosis:
     """Word a fault that the trackers at `locations` have. Without locations, the fault is that of all trackers."""
-    fault = _FAULTS[code]
+    fault = _WORDINGS[code]
     action = fault.action
-    if code == UNREACHABLE and any(location.id == reader.node_id for location in locations):
+    if code == Fault.TRACKER_UNREACHABLE and any(location.id == reader.node_id for location in locations):
         action = f"restart Trimaran: `{command_line('stop')}`, then `{command_line('start')}`"
-    elif code == UNREACHABLE and any(location.is_in_home for location in locations):
+    elif code == Fault.TRACKER_UNREACHABLE and any(location.is_in_home for location in locations):
         # If the device is on, its own status has the cause.
         action = "turn on that device and open Trimaran"
     return Diagnosis(
@@ -176,20 +184,22 @@ def _enumerate(words: Sequence[str], conjunction: str) -> str:
 def _fault_code(node: NodeStatus, status: ClusterStatus) -> str:
     """Return the code of a node's own fault, or "". A node that merely misses the others has none."""
     if not node.reachable:
-        return UNREACHABLE
+        return Fault.TRACKER_UNREACHABLE
     if node.reason in _CODE_BY_REASON:
         return _CODE_BY_REASON[node.reason]
     if node.reason == Unready.NO_QUORUM:
-        return "tracker-cut-off" if status.quorum else ""
+        return Fault.TRACKER_CUT_OFF if status.quorum else ""
     if node.reason:
-        return "tracker-clock" if abs(node.clock_ahead_ms) > CLOCK_ERROR_MS_MAX else "tracker-not-ready"
-    return "tracker-disk-slow" if node.disk == "slow" else ""
+        return (
+            Fault.TRACKER_CLOCK if abs(node.clock_ahead_ms) > CLOCK_ERROR_MS_MAX else Fault.TRACKER_NOT_READY
+        )
+    return Fault.TRACKER_DISK_SLOW if node.disk == "slow" else ""
 
 
 def working_voters(status: ClusterStatus) -> list[NodeStatus]:
     """Return the voters that serve, or would do so with a quorum."""
     codes = {node.id: _fault_code(node, status) for node in status.nodes if node.is_voter}
-    working = {node_id for node_id, code in codes.items() if not code or _FAULTS[code].is_working}
+    working = {node_id for node_id, code in codes.items() if not code or _WORDINGS[code].is_working}
     return [node for node in status.nodes if node.id in working]
 
 
@@ -209,7 +219,7 @@ def _no_quorum(status: ClusterStatus, reader: Reader) -> Diagnosis:
         clause = "cannot connect to the other trackers"
         remedy = as_request("check the network between the trackers", locations, reader)
     return Diagnosis(
-        code="no-quorum",
+        code=Fault.NO_QUORUM,
         cause=as_cause(f"{name_trackers(locations, reader)} {clause}", stops_sync=True),
         remedy=remedy,
         stops_sync=True,
@@ -221,13 +231,14 @@ def _no_quorum(status: ClusterStatus, reader: Reader) -> Diagnosis:
 def _joining(status: ClusterStatus) -> list[Diagnosis]:
     return [
         Diagnosis(
-            code="tracker-not-joined",
+            code=Fault.TRACKER_NOT_JOINED,
             cause=f"The new tracker {node_id} has not answered at its Raft address {address}, so it has not joined.",
             remedy="Start it, and let the other trackers connect to that address.",
             trackers=[node_id],
             details=[
                 "If the address is wrong, empty the new tracker's data directory, and create it again with a new "
-                f"invite: {command_line('invite create', tracker=True, node_id=node_id, raft='HOST:PORT')}"
+                f"invite: {command_line('invite create', tracker=True, node_id=node_id, raft='HOST:PORT')}",
+                f"If it is no longer wanted, revoke its invite: {command_line('invite revoke', 'ID', tracker=True)}",
             ],
         )
         for node_id, address in status.joining.items()
@@ -240,7 +251,7 @@ def _space(status: ClusterStatus, reader: Reader) -> list[Diagnosis]:
     locations = [Location.of(node) for node in status.nodes]
     return [
         Diagnosis(
-            code=SPACE_LOW,
+            code=Fault.TRACKER_SPACE_LOW,
             cause=f"The trackers have used {status.space_used_percent} % of their space for records, and may reject "
             "new files from 50 % on.",
             remedy=as_request("raise the space quota", locations, reader),
@@ -257,8 +268,10 @@ def summarize_cluster(status: ClusterStatus) -> str:
     working_count, tolerated = len(working_voters(status)), _tolerated_failures(status)
     state = "online" if working_count == sum(node.reachable for node in voters) else "working"
     summary = f"{working_count} of {len(voters)} {state}"
-    if tolerated < 0 or not status.quorum:
+    if not status.quorum:
         return f"{summary}: no quorum, so changes wait"
+    if tolerated < 0:
+        return f"{summary}, so changes wait"
     if len(voters) < 3:
         return f"{summary}; failover needs 3"
     if not status.tolerates_one_failure:
