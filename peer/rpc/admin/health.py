@@ -80,7 +80,9 @@ class Health(NamedTuple):
     def summary(self) -> str:
         if self.cluster is None:
             return "none reachable, so changes wait"
-        if any(problem.code in (Fault.TRACKER_MOVED, Fault.NO_CONTACT) for problem in self.problems):
+        codes = {problem.code for problem in self.problems}
+        is_only = len(self.cluster.nodes) == 1
+        if is_only and codes & {Fault.TRACKER_MOVED, Fault.NO_CONTACT, Fault.NO_NETWORK}:
             return "the only one runs here, but no other member reaches it"
         return summarize_cluster(self.cluster)
 
