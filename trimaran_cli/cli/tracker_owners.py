@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from trimaran.home import expand_path, owner_of_tracker, recorded_data_folder
-from trimaran.system.other_users import foreign_owner, keeping_owner
+from trimaran.system.other_users import keeping_owner
 
 # Parameters that name a directory with private keys, whose ownership must be checked.
 FOLDERS_WITH_KEYS: Final = ("data_dir", "operator")
@@ -27,20 +27,16 @@ def keeping_tracker_owners(command: str, arguments: Mapping[str, Any], home: Pat
     folders = _paths(arguments, FOLDERS_WITH_KEYS)
     if owner_of_tracker(home):
         folders.append(home)  # The owner's daemon needs the home's other files too.
-    # Another user's home could name any directory.
-    elif not foreign_owner(home) and (recorded := recorded_data_folder(home)):
+    elif recorded := recorded_data_folder(home):
         folders.append(recorded)
     named = _paths(arguments, _FOLDERS_OR_SNAPSHOTS) if command in ("tracker", "cluster") else []
     with ExitStack() as stack:
-        owners = set(map(foreign_owner, folders))
+        owners = {stack.enter_context(keeping_owner(folder)) for folder in folders}
         for path in named:
             # A snapshot contains secrets, so only a user who has the node's data anyway may get it. No `tracker`
             # command writes a snapshot.
             is_data_folder = command == "tracker" and os.path.exists(path / "cluster.json")
-            if is_data_folder or foreign_owner(path) in owners:
-                folders.append(path)
-        for folder in folders:
-            stack.enter_context(keeping_owner(folder))
+            stack.enter_context(keeping_owner(path, only_for=None if is_data_folder else owners))
         yield
 
 

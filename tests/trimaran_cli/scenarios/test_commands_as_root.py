@@ -90,6 +90,18 @@ def test_a_user_who_redirects_the_path_gets_nothing_elsewhere(server: Path) -> N
     assert len(files_of_root(server / "system")) == 3
 
 
+def test_a_path_that_ends_in_the_parent_gives_nothing_away(
+    server: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    service = give_to_service(server / "service")
+    monkeypatch.setattr("trimaran.system.posix.other_users.foreign_owner", lambda path: "nobody")
+    # The user creates the directory between the two checks.
+    monkeypatch.setattr(Path, "is_dir", lambda path: path == service)
+    with keeping_owner(service / ".."):
+        (server / "secret").touch()
+    assert (server / "secret").stat().st_uid == 0
+
+
 def test_a_user_who_renames_an_old_file_of_root_does_not_get_it(server: Path) -> None:
     data = give_to_service(server / "data")
     (data / "secret").touch()

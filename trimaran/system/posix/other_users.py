@@ -8,7 +8,7 @@ import shlex
 import stat
 import sys
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
@@ -41,13 +41,14 @@ def foreign_owner(path: Path) -> str | None:
 
 
 @contextmanager
-def keeping_owner(path: Path) -> Iterator[None]:
+def keeping_owner(path: Path, *, only_for: Container[int | None] | None = None) -> Iterator[int | None]:
     """Give the files that root writes at or below a path during the block to the path's `foreign_owner`, if any.
 
-    The files change their owner when the block ends. Root's earlier files stay as they are.
+    The files change their owner when the block ends. Root's earlier files stay as they are. Yields the id of the user
+    who gets them, or None. With `only_for`, no user with another id gets any.
     """
     if foreign_owner(path) is None:
-        yield
+        yield None
         return
     existing = next(candidate for candidate in (path, *path.parents) if candidate.is_dir())
     # The block may create the directories above the path too.
@@ -58,8 +59,11 @@ def keeping_owner(path: Path) -> Iterator[None]:
     directory = os.open(existing, os.O_RDONLY | os.O_DIRECTORY)
     try:
         owner = os.fstat(directory)
+        if outermost == ".." or owner.st_uid == 0 or (only_for is not None and owner.st_uid not in only_for):
+            yield None
+            return
         try:
-            yield
+            yield owner.st_uid
         finally:
             _change_owner(outermost, directory, owner, since)
             with suppress(OSError):  # The block may have failed before it created the path.
@@ -81,8 +85,7 @@ def _change_owner(name: str, directory: int, owner: os.stat_result, since: float
             is_plain_file = stat.S_ISREG(status.st_mode) and status.st_nlink == 1
             # The other user can change the ctime by renaming an entry, and the mtime if they may write to it.
             is_new = status.st_mtime >= since and not status.st_mode & stat.S_IWOTH
-            is_misowned = status.st_uid == 0 and owner.st_uid != 0
-            if is_misowned and is_new and (is_plain_file or stat.S_ISDIR(status.st_mode)):
+            if status.st_uid == 0 and is_new and (is_plain_file or stat.S_ISDIR(status.st_mode)):
                 os.fchown(descriptor, owner.st_uid, owner.st_gid)
         finally:
             os.close(descriptor)

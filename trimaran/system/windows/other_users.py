@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
 
@@ -11,7 +11,9 @@ def foreign_owner(path: Path) -> str | None:
     return None
 
 
-def keeping_owner(path: Path) -> AbstractContextManager[None]:
+def keeping_owner(
+    path: Path, *, only_for: Container[int | None] | None = None
+) -> AbstractContextManager[int | None]:
     return nullcontext()
 
 
