@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 
 import msgspec
 import pytest
@@ -20,9 +21,9 @@ from testkit.cli_users import Person
 from testkit.network.ports import free_base_port
 from testkit.peers.devices import Devices
 from testkit.peers.raw_member import raw_member
-from testkit.trackers.in_memory import unreachable
 from testkit.waiting import until
 from trimaran import reports as r
+from trimaran.errors import UnavailableError
 from trimaran.reports import Change
 from trimaran.system import features
 from trimaran.tasks import cancel_and_wait
@@ -286,8 +287,9 @@ async def test_controls_depend_on_the_role_and_redundancy_tracks_the_replicas(
     await anas.get_by_role("row", name="ben").get_by_text("Owner").wait_for()
     assert await menu_of(anas, "ana") == ["Step down to member", "Leave the group"]
 
-    monkeypatch.setattr(redundancy_report, "RISK_SECONDS_MAX", 0.5)
-    await unreachable(devices.trackers)
+    # An outage would replace the line with its banner, so only this request fails.
+    error = UnavailableError("The trackers are busy.", code="busy")
+    monkeypatch.setattr(redundancy_report, "read_tracker_redundancy", AsyncMock(side_effect=error))
     await refresh_and_expect("cannot check right now whether the files are safe.")
     await button(redundancy, "Details").click()
     await anas.get_by_role("dialog").get_by_role("alert").wait_for()
