@@ -153,7 +153,7 @@ async def test_equally_slow_disks_only_cause_a_warning(tmp_path: Path) -> None:
         await until(has_committed_five_more, 100)
         printed = await command("cluster", "status")
         assert "One more node may fail: yes" in printed and "n2: its disk is slow" in printed
-        assert "3 of 3 online (slow disk on n1, n2, n3)" in await command("status")
+        assert "n1, n2 and n3 may time out on a slow disk." in await command("status")
         assert "the disk is slow" in trackers.nodes["n1"].log.read_text()
 
 
