@@ -134,7 +134,7 @@ async def test_command_restarts_the_daemon_after_a_crash_but_not_after_stop(ana:
     assert ana.answer("stop") == {"stopped": False}
     move_to_another_network(ana.home / "tracker")
     rejected = ana.run("group", "list")
-    assert rejected.returncode == 6 and "runs only after: trimaran start" in rejected.stderr
+    assert rejected.returncode == 6 and "Start it: trimaran start" in rejected.stderr
     assert ana.answer("start")["started"]
     ana.answer("group", "create", "movers")
     assert "127.0.0.99" not in repr(
