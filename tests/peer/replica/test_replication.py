@@ -237,6 +237,9 @@ async def test_verify_reads_the_history_too(crew: Crew) -> None:
     folder = await crew.add_replica("ben")
     await crew.share_two_versions()
     await crew["ben"].verify("boats/model")
+    await crew["ana"].unshare(
+        "boats/model"
+    )  # Otherwise her history may repair the damage before it is counted.
     corrupt(object_with(folder, b"first"))
     with pytest.raises(TrimaranError) as damaged:
         await crew["ben"].verify("boats/model")
