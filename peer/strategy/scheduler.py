@@ -294,8 +294,10 @@ class PieceScheduler:
                 source.has_sent_part = True
                 source.pipeline_depth_max = 1  # Parallel requests would only wait for the same disk.
             case Failure.REJECTED:
+                # All open requests have the same token, so their rejections count as one.
+                if not source.is_rejecting or source.available_at <= now:
+                    source.request_failed(now, self._rng, REJECTED_SECONDS_MIN)
                 source.is_rejecting = True
-                source.request_failed(now, self._rng, REJECTED_SECONDS_MIN)
             case Failure.STALLED:
                 self._request_stalled(source, now)
             case Failure.DISCONNECTED:

@@ -567,6 +567,23 @@ def test_after_any_failure_another_peer_gets_the_request(failure: Failure) -> No
     assert [a.peer_id for a in actions if isinstance(a, ev.RequestPiece | ev.RequestNext)] == ["b"]
 
 
+def test_the_late_rejections_of_a_full_pipeline_cause_only_one_pause() -> None:
+    download = scheduler(256)
+    download.feed(ev.Connected("a", full_mask(256)), 0.0)
+    now, asked = 0.0, of(ev.RequestPiece, download.actions(0.0))
+    while len(asked) < 8:
+        now += 0.01
+        for request in asked:
+            download.feed(ev.BytesArrived(request.request, PIECE), now)
+            deliver(download, request.request, request.index, now)
+        asked = of(ev.RequestPiece, download.actions(now))
+        assert asked
+    download.feed(ev.TokenRenewed(), now)  # The open requests still have the revoked token.
+    for request in asked:
+        download.feed(ev.PieceFailed(request.request, Failure.REJECTED), now)
+    assert of(ev.RequestPiece, download.actions(now + 1.5))
+
+
 def test_no_endgame_duplicate_is_requested_before_the_piece_is_overdue() -> None:
     download = scheduler(1)
     for peer in "ab":
