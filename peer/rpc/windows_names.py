@@ -74,11 +74,11 @@ async def _describe_failure(host: Host, peer_id: str, report: SyncFolder) -> str
     """Return a clause that names the online devices that cannot store a path of a folder, or "" if there are none."""
     rollout = (await host.read(t.ShowRollout(report.group, report.name))).rollout
     others = [device for device in rollout.devices if device.peer_id != peer_id]
-    for reason, verb in ((UNSTORABLE, "cannot"), (_REASON_OF_RELEASE_1_1, "probably cannot")):
+    for reason, inability in ((UNSTORABLE, "cannot"), (_REASON_OF_RELEASE_1_1, "probably cannot")):
         if names := [
             format_device(device.user, device.device) for device in others if device.reason == reason
         ]:
-            return f"{format_names(names)} {verb} store this"
+            return f"{format_names(names)} {inability} store this"
     return ""
 
 

@@ -77,7 +77,7 @@ class Fault(StrEnum):
 
 
 class Diagnosis(FrozenStruct):
-    """A lasting fault of the trackers, or of this device's way to them. `code` is stable, and the wording may change."""
+    """A persistent fault of the trackers, or of this device's way to them. `code` is stable, and the wording may change."""
 
     code: str  # A `Fault`. A later release may add others.
     cause: str  # One sentence, which names the device if the fault is that of a device.

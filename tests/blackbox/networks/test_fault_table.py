@@ -1,7 +1,7 @@
-"""For each lasting fault, `status --json` names the true cause on two devices, claims no health, and recovers.
+"""For each persistent fault, `status --json` names the true cause on two devices, claims no health, and recovers.
 
 A fault is a function that builds a team, breaks something, yields what each device must say, and repairs it. The chaos
-tests inject further faults, which are not here because they end by themselves (lossy links, a flash crowd, a slowloris),
+tests inject further faults, which are not here because they are transient (lossy links, a flash crowd, a slowloris),
 or because they end the tracker's process, as `one_server_is_killed` does (a damaged log, a missing data directory).
 """
 
@@ -506,7 +506,9 @@ def test_status_names_the_cause_until_it_ends(internet: Internet, name: str) -> 
         wait_for_status(says.person, is_healthy, "the warning goes")
 
 
-async def test_every_surface_gives_the_same_diagnosis_and_a_stranger_gets_no_name(internet: Internet) -> None:
+async def test_every_surface_gives_the_same_diagnosis_and_an_unauthenticated_client_gets_no_name(
+    internet: Internet,
+) -> None:
     with ExitStack() as faults:
         on_anas, on_bens = faults.enter_context(the_only_trackers_disk_is_full(internet))
         ben = on_bens.person

@@ -56,12 +56,12 @@ def test_every_command_leaves_its_files_to_the_owner_of_the_directory(server: Pa
         assert not files_of_root(data / "operator")
         root.answer("cluster", "snapshot", str(snapshots), "--with-keys")
         assert not files_of_root(snapshots)
-        (strangers := server / "strangers").mkdir()
-        (strangers / "cluster.json").touch()
-        for path in (strangers / "cluster.json", strangers):
+        (backups := server / "backups").mkdir()
+        (backups / "cluster.json").touch()
+        for path in (backups / "cluster.json", backups):
             os.chown(path, SERVICE_USER - 1, SERVICE_USER - 1)
-        root.answer("cluster", "snapshot", str(strangers))
-        assert files_of_root(strangers), "a user who lacks the node's data gets no snapshot"
+        root.answer("cluster", "snapshot", str(backups))
+        assert files_of_root(backups), "a user who lacks the node's data gets no snapshot"
     finally:
         node.stop()
     assert not files_of_root(data)
