@@ -40,6 +40,8 @@ def test_the_others_start_again_with_their_folders(tmp_path: Path) -> None:
     ana, ben, cho = (
         Person(tmp_path / name, variables={"TRIMARAN_MACHINE": name}) for name in ("ana", "ben", "cho")
     )
+    for person in (ana, ben, cho):
+        person.reserve_tracker_port()
     ana.answer("start", "--name", "ana")
     ana.answer("group", "create", "crew")
     write(folder_of(ana), {"brief.txt": "brief", "plan.txt": "plan"})

@@ -44,6 +44,7 @@ async def test_two_users_sync_a_folder_and_undo_a_change(browser: Browser, tmp_p
     variables = {"XDG_CONFIG_HOME": "", "DISPLAY": "", "WAYLAND_DISPLAY": ""}
     ana = Person(tmp_path / "ana", variables=variables | {"HOME": str(anas_files)})
     ben = Person(tmp_path / "ben", variables=variables | {"HOME": str(bens_files)})
+    ana.reserve_tracker_port()
     anas_files.mkdir()
     anas_brief, bens_brief = (
         anas_files / "Campaign/brief.txt",

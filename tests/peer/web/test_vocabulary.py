@@ -71,6 +71,7 @@ async def test_a_newcomer_meets_no_technical_terms(browser: Browser, tmp_path: P
         )
         for name, device in (("ana", "laptop"), ("ben", "desktop"))
     )
+    ana.reserve_tracker_port()
     anas_folder = write(tmp_path / "ana.user/Campaign", {"brief.txt": "first"})
     bens_folder = tmp_path / "ben.user/Trimaran/crew/Campaign"
     lines: set[str] = set()

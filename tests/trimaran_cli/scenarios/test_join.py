@@ -90,6 +90,7 @@ def test_invite_is_not_sent_to_another_cluster_named_by_an_option(
     invite_to_crew: str, tmp_path: Path
 ) -> None:
     other_founder = Person(tmp_path / "other_founder")
+    other_founder.reserve_tracker_port()
     other_founder.answer("start", "--name", "mal")
     (setting,) = other_founder.answer("config", "trackers")
     code, message = Person(tmp_path / "home").rejection(
