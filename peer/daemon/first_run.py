@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -13,7 +15,7 @@ from peer.web.welcome import welcome
 from trimaran.client import Client
 from trimaran.errors import DeniedError
 from trimaran.hints import command_line
-from trimaran.settings import load_home_options
+from trimaran.settings import ConfigEntry, load_home_options
 from trimaran.system.autostart import enable_autostart, install_launcher
 from trimaran.tasks import cancel_and_wait
 
@@ -33,13 +35,16 @@ class FirstRun:
     def is_open(self) -> bool:
         return self._task is not None and not self._task.done()
 
-    async def open(self) -> str:
-        """Serve a new welcome page, and return its URL. Raises `OSError` if it cannot listen."""
+    async def open(self, overrides: dict[str, ConfigEntry]) -> str:
+        """Serve a new welcome page, and return its URL. Raises `OSError` if it cannot listen.
+
+        `overrides` are the caller's settings, with which the home is then set up.
+        """
         if self._task is not None:
             self._task.cancel()
         loop = asyncio.get_running_loop()
         address: asyncio.Future[str] = loop.create_future()
-        task = self._task = asyncio.create_task(welcome(address.set_result, self._begin))
+        task = self._task = asyncio.create_task(welcome(address.set_result, partial(self._begin, overrides)))
         loop.call_later(WELCOME_SECONDS_MAX, task.cancel)
         await asyncio.wait((address, task), return_when=asyncio.FIRST_COMPLETED)
         if task.done():
@@ -49,7 +54,7 @@ class FirstRun:
     async def stop(self) -> None:
         await cancel_and_wait(self._task)
 
-    async def _begin(self, name: str, link: str, at_login: bool) -> str:
+    async def _begin(self, overrides: dict[str, ConfigEntry], name: str, link: str, at_login: bool) -> str:
         """Create the account, start serving and install the launcher. Return the URL of the web UI."""
 
         def set_up(client: Client) -> str:
@@ -72,4 +77,4 @@ class FirstRun:
                 log.warning("cannot add Trimaran to the desktop: %s", error)
             return client.ui()
 
-        return await call_daemon(load_home_options(self._home), set_up)
+        return await call_daemon(replace(load_home_options(self._home), overrides=overrides), set_up)

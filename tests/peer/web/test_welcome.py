@@ -46,6 +46,7 @@ async def test_a_new_member_is_in_sync_after_three_clicks(browser: Browser, tmp_
         await assert_accessible(attacker)
         await take_screenshot(anas, "welcome")
         await start_team(anas, "ana", "crew")
+        assert ana.variables["TRIMARAN_BASE_PORT"] in ana.run("config", "trackers").stdout
         await anas.locator("input[type=file]").set_input_files(film)
         await anas.get_by_label("holiday.mkv is on this device").wait_for()
         for name in ("Campaign", "Invoices"):
