@@ -154,6 +154,7 @@ class Process:
 
 def kill_daemon(home: Path) -> None:
     """Kill a home's on-demand daemon, if there is one, and keep the next daemon from resuming its work."""
+    (home / RESUME).unlink(missing_ok=True)  # Otherwise a caller of `cached_path` would restart the daemon.
     daemon = lock_holder(home)
     if daemon is not None and daemon.pid != os.getpid():
         with contextlib.suppress(ProcessLookupError):

@@ -16,6 +16,7 @@ The names in `__all__` are imported lazily. `python -m trimaran` loads this modu
 directory, where a downloaded file could shadow a real module.
 """
 
+from trimaran.system.forks import fork_lock as _fork_lock
 from trimaran.version import __version__ as __version__
 
 __all__ = [
@@ -48,7 +49,10 @@ else:
 
         if name in ("errors", "reports"):
             return importlib.import_module(f"trimaran.{name}")
-        return getattr(importlib.import_module("trimaran.client"), name)
+        # A child that is forked while another thread imports a module would wait for that module forever.
+        with _fork_lock:
+            value = globals()[name] = getattr(importlib.import_module("trimaran.client"), name)
+        return value
 
     def __dir__():
         return __all__

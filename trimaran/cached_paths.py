@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 import threading
 import time
@@ -21,7 +22,14 @@ from trimaran.errors import (
     usage_error,
 )
 from trimaran.hints import command_line
-from trimaran.home import SIGN_IN_FILE, home_ca_pins, home_for_group, keep_daemon_for_cache
+from trimaran.home import (
+    RESUME,
+    SIGN_IN_FILE,
+    home_ca_pins,
+    home_for_group,
+    keep_daemon_for_cache,
+    lock_holder,
+)
 from trimaran.rpc.cache import Cache, cache_directory, cache_errors
 from trimaran.settings import CLUSTER_KEYS, HomeOptions, is_cluster_of_home
 from trimaran.values import exact_pattern, parse_path_in_group, split_version, strip_scheme
@@ -29,11 +37,15 @@ from trimaran.version_cache import FILES, UNKNOWN_PIN, VersionCache
 
 SERVE_DELAY_SECONDS: Final = 1.0  # A script that ends sooner after a hit starts no daemon.
 SERVE_INTERVAL_SECONDS: Final = 60.0  # Repeated hits on one version contact the daemon at most this often.
+WATCH_SECONDS: Final = 2.0  # How often a program checks whether the daemon was killed.
 # Errors that say nothing against the cached versions, in addition to those of an outage or a full disk.
 _LOCAL_ERROR_CODES: Final = ("home-unusable", "home-in-use", "cache-read-only")
 _NO_LOGIN: Final = "Without a login or TRIMARAN_KEY, nothing can be downloaded."
 
-_contacted_at: dict[tuple[Path, Path], float] = {}  # Monotonic times, by home and version directory.
+_contacted_at: dict[
+    tuple[int, Path, Path], float
+] = {}  # Monotonic times, by pid, home and version directory.
+_watchers: dict[Path, threading.Thread] = {}  # By home. In a forked child, none of them is alive.
 
 
 class Caller(NamedTuple):
@@ -85,6 +97,7 @@ def find_or_fetch(
             reason = _reason_for_fallback(error)
         else:
             keep_daemon_for_cache(home)
+            _serve_in_background(caller, home, group, files.parent)
             return _path_within(files, path, f"{group}/{typed_name}")
     if number is None:
         message = f"Using the cached {group}/{name}@{cached[1]}, which may be outdated. {reason}"
@@ -140,12 +153,12 @@ def _reason_for_fallback(error: TrimaranError) -> str:
 
 def _serve_in_background(caller: Caller, home: Path, group: str, version_directory: Path) -> None:
     """Have the daemon serve the cache while this process lives, and start it if necessary. Never waits or raises."""
-    last_at = _contacted_at.get((home, version_directory))
-    if last_at is not None and time.monotonic() - last_at < SERVE_INTERVAL_SECONDS:
+    key = (os.getpid(), home, version_directory)  # A forked child may outlive its parent's threads.
+    if time.monotonic() - _contacted_at.get(key, -math.inf) < SERVE_INTERVAL_SECONDS:
         return
-    _contacted_at[home, version_directory] = time.monotonic()
+    _contacted_at[key] = time.monotonic()
 
-    def serve() -> None:
+    def serve() -> bool:
         try:
             cache = caller.connect_in_background()
             keep_daemon_for_cache(home)
@@ -154,8 +167,23 @@ def _serve_in_background(caller: Caller, home: Path, group: str, version_directo
             # The program has its files, so only a mistake in the settings is worth a word.
             if isinstance(error, TrimaranError) and error.code == "cannot-listen":
                 warnings.warn(f"The cache is not served to other devices. {error.message}", stacklevel=1)
+            return False
+        return True
 
-    timer = threading.Timer(SERVE_DELAY_SECONDS, serve)
+    def serve_and_watch() -> None:
+        serve()
+        if (watcher := _watchers.get(home)) is None or not watcher.is_alive():
+            _watchers[home] = threading.current_thread()
+            _restart_when_killed(home, serve)
+
+    timer = threading.Timer(SERVE_DELAY_SECONDS, serve_and_watch)
     timer.name, timer.daemon = "trimaran-cache", True
     with suppress(RuntimeError):  # The interpreter is exiting, or can start no more threads.
         timer.start()
+
+
+def _restart_when_killed(home: Path, serve: Callable[[], bool]) -> None:
+    """Call `serve` whenever an on-demand daemon has died with unfinished work. Return when it was stopped on purpose."""
+    while os.path.exists(home / RESUME):
+        has_failed = lock_holder(home) is None and os.path.exists(home / RESUME) and not serve()
+        time.sleep(SERVE_INTERVAL_SECONDS if has_failed else WATCH_SECONDS)

@@ -11,7 +11,6 @@ what to install.
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
@@ -22,8 +21,6 @@ from trimaran import version
 from trimaran.errors import UsageError
 from trimaran.releases import is_later, release_of
 from trimaran.system.files import create_file
-
-log = logging.getLogger("trimaran.migrations")
 
 RELEASE_FILE: Final = "trimaran-release"  # A home may be a directory that also has the user's own files.
 # The steps of one kind of directory, each under the format that it produces. A step gets the directory.
@@ -74,6 +71,9 @@ class StoredFormat:
 
         `write_number` must replace the number atomically and durably. Raises `UsageError` like `check`, and `OSError`.
         """
+        import logging  # noqa: PLC0415 - the library imports this module under `fork_lock`
+
+        log = logging.getLogger("trimaran.migrations")
         reached = self.check(directory)
         self._record_release(directory)
         for number in range(reached + 1, self.current + 1):

@@ -11,7 +11,7 @@ from chaos_tests.history import Uptime
 from peer.rpc.host import call_daemon
 from testkit.network.tcp_proxy import NetworkLink
 from testkit.peers.processes import CommandFailed, Peer
-from trimaran.daemon.connection import has_daemon
+from trimaran.daemon.lifecycle import has_daemon
 from trimaran.errors import TrimaranError
 from trimaran.reports import Progress
 from trimaran.settings import HomeOptions

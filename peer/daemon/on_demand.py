@@ -1,7 +1,7 @@
 """The entry point of an on-demand daemon, which a client spawns when a home has no daemon.
 
 The process reads `HomeOptions` as JSON from stdin. Once it accepts calls or fails to start, it writes a `Result` or a
-`Failure` as JSON to stdout, and closes stdout.
+`Failure` as JSON to stdout, in a single write.
 
 The home's lock admits one daemon, so several clients may safely spawn one at the same time.
 """
@@ -72,7 +72,7 @@ async def _run_daemons(options: HomeOptions, task: asyncio.Task[object]) -> None
 
 
 def _report(outcome: Result | Failure) -> None:
-    """Send the outcome of the start to the client, and close the pipe. Later reports go to /dev/null."""
+    """Send the outcome of the start to the client, and close stdout. Later reports go to /dev/null."""
     with suppress(OSError):  # The client has been killed.
         os.write(1, msgspec.json.encode(outcome))
     processes.discard_output(1)

@@ -17,7 +17,7 @@ from typing import Final
 
 from peer.rpc.host import Host, call_daemon
 from peer.web.documents import DocumentStore
-from trimaran.daemon.connection import has_daemon
+from trimaran.daemon.lifecycle import has_daemon
 from trimaran.errors import TrimaranError, usage_error
 from trimaran.home import nested_homes, primary_home, routed_groups
 from trimaran.settings import load_home_options

@@ -18,7 +18,7 @@ from testkit.hosts.guides import commands
 from testkit.network.ports import free_base_port
 from testkit.processes import Process, kill_daemons_below, wait_until
 from testkit.waiting import HANG_SECONDS
-from trimaran.daemon.connection import has_daemon
+from trimaran.daemon.lifecycle import has_daemon
 from trimaran.home import CONTROL_SOCKET, lock_holder
 from trimaran.system.locks import lock_pid_file
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import subprocess
+import socket
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping
@@ -12,9 +12,11 @@ from typing import BinaryIO, Final
 
 import msgspec
 
-from trimaran.errors import ConflictError, TrimaranError, usage_error
+from trimaran.daemon.deadline import check_deadline
+from trimaran.errors import ConflictError, TrimaranError, UnfinishedError, usage_error
 from trimaran.home import (
     BACKGROUND_LOG,
+    CONTROL_SOCKET,
     HOME_FORMAT,
     KEEP_RUNNING,
     LOCK_FILE,
@@ -27,7 +29,7 @@ from trimaran.key_directories import make_key_directory
 from trimaran.protocol import Failure, Result
 from trimaran.reports import OnNote
 from trimaran.settings import HomeOptions
-from trimaran.system import locks, processes
+from trimaran.system import control_socket, locks, processes
 from trimaran.system.child_processes import module_command, start_detached
 from trimaran.system.files import open_for_update
 from trimaran.system.processes import has_open_file
@@ -38,6 +40,7 @@ NOTE_SECONDS: Final = 5.0  # A command then says what it is waiting for.
 # The time that a starting daemon gets to write its pid, and an exiting daemon to release the lock.
 LOCK_SETTLE_SECONDS: Final = 0.5
 POLL_SECONDS: Final = 0.005
+START_POLL_SECONDS: Final = 0.02
 
 
 def start_daemon(
@@ -58,7 +61,8 @@ def start_daemon(
         try:
             output = _launch(msgspec.json.encode(options), log, environment)
             outcome = msgspec.json.decode(output, type=Result | Failure)
-        except (OSError, subprocess.TimeoutExpired, msgspec.DecodeError) as error:
+        except (OSError, msgspec.DecodeError) as error:
+            check_deadline()
             is_migrating = lock_holder(home) is not None and HOME_FORMAT.check(home) < HOME_FORMAT.current
             state = "is still migrating the home, so try again later" if is_migrating else "did not start"
             raise TrimaranError(
@@ -83,15 +87,20 @@ def _noted_if_slow(note: str, on_wait: OnNote) -> Iterator[None]:
 
 
 def _launch(options: bytes, log: BinaryIO, environment: Mapping[str, str] | None) -> bytes:
-    """Run the daemon's entry point, and return what it writes before it closes its standard output."""
+    """Run the daemon's entry point, and return the outcome that it reports."""
     python, *arguments = module_command("trimaran", "--on-demand-daemon")
     command = [python, "-X", "utf8", *arguments]  # File names are UTF-8 in every locale.
-    return start_detached(command, options, log, environment, READY_SECONDS_MAX)
+    seconds_max = min(READY_SECONDS_MAX, check_deadline() or READY_SECONDS_MAX)
+    return start_detached(command, options, log, environment, seconds_max)
 
 
 @contextmanager
 def _starting(home: Path) -> Iterator[BinaryIO]:
-    """Open and lock the daemon's log, so that a hundred workers do not start a hundred daemons."""
+    """Open and lock the daemon's log, so that a hundred workers do not start a hundred daemons.
+
+    If a client dies inside the block, its daemon and its forks keep the lock. The wait for it therefore also ends when
+    a daemon accepts calls, or after `READY_SECONDS_MAX`. The home's own lock still admits only one daemon.
+    """
     try:
         make_key_directory(home)
         descriptor = open_for_update(home / BACKGROUND_LOG, appends=True)
@@ -102,12 +111,30 @@ def _starting(home: Path) -> Iterator[BinaryIO]:
             code="home-unusable",
         ) from error
     with open(descriptor, "ab") as log:
-        locks.lock(descriptor)
+        deadline = time.monotonic() + READY_SECONDS_MAX
+        while not (is_locked := locks.try_lock(descriptor)):
+            if has_daemon(home) or time.monotonic() > deadline:
+                break
+            check_deadline()
+            time.sleep(START_POLL_SECONDS)
         try:
             yield log
         finally:
             # Closing would not release the lock, because the daemon has the file open too.
-            locks.unlock(descriptor)
+            if is_locked:
+                locks.unlock(descriptor)
+
+
+def connect_to_daemon(home: Path) -> socket.socket | None:
+    """Connect to a home's control socket. Return None if nothing listens there, or if another user owns the socket."""
+    return control_socket.connect(home / CONTROL_SOCKET)
+
+
+def has_daemon(home: Path) -> bool:
+    """Return whether a daemon accepts calls in this home, without starting one."""
+    if sock := connect_to_daemon(home):
+        sock.close()
+    return sock is not None
 
 
 def restart_daemon(options: HomeOptions) -> None:
@@ -150,9 +177,18 @@ def stop_daemon(home: Path, on_wait: OnNote = lambda _: None) -> bool:
 
 
 def wait_for_exit(pid: int, *, is_lingering: Callable[[], bool] = lambda: False) -> None:
-    """Wait until a daemon that is shutting down has exited or lingers. Kill it after `STOP_SECONDS_MAX`."""
-    deadline = time.monotonic() + STOP_SECONDS_MAX
+    """Wait until a daemon that is shutting down has exited or lingers. Kill it after `STOP_SECONDS_MAX`.
+
+    Raises `UnfinishedError` if it outlives that too.
+    """
+    kill_at = time.monotonic() + STOP_SECONDS_MAX
     while processes.is_running(pid) and not is_lingering():
-        if time.monotonic() >= deadline:
+        if time.monotonic() >= kill_at + STOP_SECONDS_MAX:
+            raise UnfinishedError(
+                f"The daemon was killed, but its process {pid} has not ended.",
+                code="not-responding",
+                hint="It is probably waiting for a disk that does not respond. Reconnect that disk, or restart this device.",
+            )
+        if time.monotonic() >= kill_at:
             processes.kill(pid)
         time.sleep(POLL_SECONDS)

@@ -2,19 +2,13 @@
 
 from __future__ import annotations
 
-import threading
 from enum import StrEnum
 from types import NoneType, UnionType
-from typing import Any, Final, Literal, Union, get_args, get_origin
+from typing import Any, Literal, Union, get_args, get_origin
 
 import msgspec
 
-from trimaran.system.processes import hold_during_forks
-
-# msgspec 0.22 analyses a struct type on its first use, and a second thread that uses the type meanwhile crashes the
-# interpreter. A fork waits for the lock, so that the child inherits neither a held lock nor such a type.
-_convert_lock: Final = threading.Lock()
-hold_during_forks(_convert_lock)
+from trimaran.system.forks import fork_lock
 
 
 def convert_result(value: Any, value_type: Any) -> Any:
@@ -23,7 +17,9 @@ def convert_result(value: Any, value_type: Any) -> Any:
     Unknown fields are dropped. An unknown value of an enum or a `Literal`, such as a new state, stays a plain string.
     """
     try:
-        with _convert_lock:
+        # msgspec 0.22 analyses a struct type on its first use. A second thread that uses the type meanwhile crashes the
+        # interpreter, and so would a child that inherits it.
+        with fork_lock:
             return msgspec.convert(value, value_type)
     except msgspec.ValidationError:
         converted = _convert_parts(value, value_type)

@@ -11,6 +11,7 @@
 | `ownership` | Whether another local user may have planted a file. |
 | `other_users` | Keeping the owner of another user's directory in a command that runs as root. |
 | `processes`, `child_processes`, `piped_child` | Finding, stopping and replacing processes; starting them. |
+| `forks` | Keeping the calling program from forking for a moment. |
 | `shell` | Wildcards and quotes in a typed path. |
 | `features` | The features that a system lacks altogether. |
 | `resource_limits` | The limits on memory and file descriptors. |

@@ -15,7 +15,7 @@ from typing import Annotated, Literal
 from cyclopts import App, Parameter
 from cyclopts.completion.detect import ShellDetectionError, detect_shell
 
-from trimaran.daemon.connection import has_daemon
+from trimaran.daemon.lifecycle import has_daemon
 from trimaran.errors import usage_error
 from trimaran_cli.client import release_daemons
 from trimaran_cli.common_options import DEFAULTS, CommonOptions

@@ -12,7 +12,7 @@ import pytest
 
 from testkit.cli_users import Person, first_json_output, install_startup_code, run_as_job
 from testkit.processes import wait_until
-from trimaran.daemon.connection import has_daemon
+from trimaran.daemon.lifecycle import has_daemon
 from trimaran.home import lock_holder
 from trimaran.system import processes
 

@@ -20,7 +20,7 @@ from peer.send_links.homes import home_for_sending
 from testkit.cli_users import Person
 from testkit.network.ports import free_base_port, free_ports
 from trimaran import settings
-from trimaran.daemon.connection import connect_to_daemon
+from trimaran.daemon.lifecycle import connect_to_daemon
 from trimaran_cli.cli.main import dispatch
 
 INSTALLED = str(Path(sys.executable).with_name("trimaran"))

@@ -16,6 +16,7 @@ assert sys.platform != "win32"
 from trimaran.system.posix.ownership import is_trusted
 
 _PATH_BYTES_MAX: Final = 100  # Linux limits a socket's path to 107 bytes, and macOS to 103.
+_CONNECT_SECONDS: Final = 5.0
 
 
 class Listener(NamedTuple):
@@ -45,9 +46,9 @@ def bind(path: Path) -> Listener:
 
 
 def connect(path: Path) -> socket.socket | None:
-    """Return a blocking connection, or None if nothing listens there, or if another user owns the socket."""
+    """Return a connection, or None if nothing accepts one there, or if another user owns the socket."""
     connection = socket.socket(socket.AF_UNIX)
-    connection.settimeout(None)  # The calling program may have set a default timeout.
+    connection.settimeout(_CONNECT_SECONDS)  # The backlog of a frozen daemon fills up.
     with suppress(OSError):
         if is_trusted(path.lstat(), path.parent):
             with _short_path(path) as short:

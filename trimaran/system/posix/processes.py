@@ -6,7 +6,6 @@ import os
 import signal
 import subprocess
 import sys
-import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -150,11 +149,6 @@ def replace_process(arguments: Sequence[str], environment: Mapping[str, str]) ->
 def discard_output(descriptor: int) -> None:
     """Redirect a descriptor to the null device, which also closes the pipe or file that it referred to."""
     os.dup2(os.open(os.devnull, os.O_WRONLY), descriptor)
-
-
-def hold_during_forks(lock: threading.Lock) -> None:
-    """Make each fork of the calling program wait for a lock, so that no child inherits it while it is held."""
-    os.register_at_fork(before=lock.acquire, after_in_parent=lock.release, after_in_child=lock.release)
 
 
 def prepare_process() -> None:

@@ -24,7 +24,7 @@ def start_detached(
     environment: Mapping[str, str],
     timeout_seconds: float,
 ) -> bytes:
-    """Return only the process's first write, because the launcher of a virtual environment keeps the pipe open."""
+    """Return the process's first write. The pipe may never end, because the launcher of a virtual environment holds it."""
 
     def start(flags: int) -> subprocess.Popen[bytes]:
         pipe = subprocess.PIPE
@@ -59,5 +59,5 @@ def start_detached(
     thread.join(timeout_seconds)
     process.returncode = 0  # This process will not wait for it.
     if not output:
-        raise subprocess.TimeoutExpired(command, timeout_seconds)
+        raise TimeoutError("the process has written nothing")
     return output[0]

@@ -187,10 +187,6 @@ def discard_output(descriptor: int) -> None:
     os.dup2(os.open(os.devnull, os.O_WRONLY), descriptor)
 
 
-def hold_during_forks(lock: threading.Lock) -> None:
-    """Do nothing."""
-
-
 def prepare_process() -> None:
     """Allow long paths, use UTF-8 in pipes, and give a process without a console its standard streams."""
     _allow_long_paths()

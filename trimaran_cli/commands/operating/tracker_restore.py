@@ -18,7 +18,8 @@ from cluster.node.recovery.saved_state import SavedState
 from peer.home.home import last_signed_in_user
 from state_machine.restored_access import list_access, revoke_access
 from state_machine.schema.timestamps import rfc3339
-from trimaran.daemon.connection import ask_to_exit, has_daemon
+from trimaran.daemon.connection import ask_to_exit
+from trimaran.daemon.lifecycle import has_daemon
 from trimaran.errors import ConflictError, usage_error
 from trimaran.formatting import format_time
 from trimaran.hints import command_line
