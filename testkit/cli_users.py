@@ -17,7 +17,6 @@ from typing import Any
 import orjson
 
 from testkit.forked_cli import fork_or_spawn, run_captured
-from testkit.network.ports import free_base_port
 from testkit.network_namespaces import LOOPBACK, Host
 from testkit.processes import NO_DISCOVERY, Process, wait_until
 
@@ -62,10 +61,6 @@ class Person:
         clean = {name: value for name, value in os.environ.items() if not name.startswith("TRIMARAN_")}
         defaults = {"PYTHONPATH": "" if self.python else str(ROOT), **NO_DISCOVERY}
         return clean | defaults | self.variables | {"TRIMARAN_HOME": str(self.home)}
-
-    def reserve_tracker_port(self) -> None:
-        """Give this user's tracker its own port. Parallel tests that used the default would race for it."""
-        self.variables = self.variables | {"TRIMARAN_BASE_PORT": str(free_base_port(1))}
 
     def start(self, *words: str) -> Process:
         """Start a command in the background, with `--json` and a private `$HOME`. The caller must stop the process."""

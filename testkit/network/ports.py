@@ -48,6 +48,11 @@ def free_base_port(nodes: int) -> int:
     raise OSError(f"no free ports for {nodes} trackers between {FIRST} and {LAST}")
 
 
+def own_tracker_port() -> dict[str, str]:
+    """Return the variable that gives a home's tracker a reserved port. Parallel tests would race for the default."""
+    return {"TRIMARAN_BASE_PORT": str(free_base_port(1))}
+
+
 def release_port(port: int) -> None:
     """End a reservation early. Fixtures that thousands of tests use must do this, or the range would run out."""
     _reserved.pop(port).close()

@@ -9,6 +9,7 @@ from pathlib import Path
 from testkit.cli_users import Person
 from testkit.files import write
 from testkit.hosts.guides import commands
+from testkit.network.ports import own_tracker_port
 from testkit.processes import kill_daemon, wait_until
 
 
@@ -41,7 +42,7 @@ def test_the_others_start_again_with_their_folders(tmp_path: Path) -> None:
         Person(tmp_path / name, variables={"TRIMARAN_MACHINE": name}) for name in ("ana", "ben", "cho")
     )
     for person in (ana, ben, cho):
-        person.reserve_tracker_port()
+        person.variables |= own_tracker_port()
     ana.answer("start", "--name", "ana")
     ana.answer("group", "create", "crew")
     write(folder_of(ana), {"brief.txt": "brief", "plan.txt": "plan"})

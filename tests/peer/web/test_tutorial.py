@@ -13,6 +13,7 @@ from testkit.browser import Browser
 from testkit.browser_steps import create_invite, join_and_sync, share_folder, start_team
 from testkit.cli_users import ROOT, Person
 from testkit.files import arrives
+from testkit.network.ports import own_tracker_port
 
 pytestmark = pytest.mark.slow
 
@@ -44,7 +45,7 @@ async def test_two_users_sync_a_folder_and_undo_a_change(browser: Browser, tmp_p
     variables = {"XDG_CONFIG_HOME": "", "DISPLAY": "", "WAYLAND_DISPLAY": ""}
     ana = Person(tmp_path / "ana", variables=variables | {"HOME": str(anas_files)})
     ben = Person(tmp_path / "ben", variables=variables | {"HOME": str(bens_files)})
-    ana.reserve_tracker_port()
+    ana.variables |= own_tracker_port()
     anas_files.mkdir()
     anas_brief, bens_brief = (
         anas_files / "Campaign/brief.txt",

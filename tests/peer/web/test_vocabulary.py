@@ -12,6 +12,7 @@ from testkit.browser import Browser
 from testkit.browser_steps import click, create_invite, join_and_sync, share_folder, start_team
 from testkit.cli_users import Person
 from testkit.files import arrives, write
+from testkit.network.ports import own_tracker_port
 from trimaran.settings import SETTINGS
 
 pytestmark = pytest.mark.slow
@@ -71,7 +72,7 @@ async def test_a_newcomer_meets_no_technical_terms(browser: Browser, tmp_path: P
         )
         for name, device in (("ana", "laptop"), ("ben", "desktop"))
     )
-    ana.reserve_tracker_port()
+    ana.variables |= own_tracker_port()
     anas_folder = write(tmp_path / "ana.user/Campaign", {"brief.txt": "first"})
     bens_folder = tmp_path / "ben.user/Trimaran/crew/Campaign"
     lines: set[str] = set()

@@ -19,6 +19,7 @@ from testkit.browser_steps import (
 )
 from testkit.cli_users import Person
 from testkit.files import arrives, write
+from testkit.network.ports import own_tracker_port
 from testkit.waiting import until
 from trimaran.home import is_started, lock_holder
 
@@ -30,7 +31,7 @@ async def test_a_new_member_is_in_sync_after_three_clicks(browser: Browser, tmp_
         Person(tmp_path / name, variables={"HOME": str(tmp_path / f"{name}.user"), "XDG_CONFIG_HOME": ""})
         for name in ("ana", "ben")
     )
-    ana.reserve_tracker_port()
+    ana.variables |= own_tracker_port()
     anas_files, bens_files = tmp_path / "ana.user", tmp_path / "ben.user/Trimaran/crew"
     write(anas_files, {"Campaign/brief.txt": "first", "Invoices/may.txt": "paid"})
     addresses = [person.answer("ui", "--print")["address"] for person in (ana, ben)]

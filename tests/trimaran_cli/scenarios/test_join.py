@@ -10,7 +10,7 @@ import pytest
 
 from cluster.api.invite_links import InviteLink, new_secret, parse_invite_link
 from testkit.cli_users import UNUSED_HOME_FILES, Person
-from testkit.network.ports import free_base_port, free_ports
+from testkit.network.ports import free_base_port, free_ports, own_tracker_port
 from testkit.waiting import until
 
 
@@ -90,7 +90,7 @@ def test_invite_is_not_sent_to_another_cluster_named_by_an_option(
     invite_to_crew: str, tmp_path: Path
 ) -> None:
     other_founder = Person(tmp_path / "other_founder")
-    other_founder.reserve_tracker_port()
+    other_founder.variables |= own_tracker_port()
     other_founder.answer("start", "--name", "mal")
     (setting,) = other_founder.answer("config", "trackers")
     code, message = Person(tmp_path / "home").rejection(
