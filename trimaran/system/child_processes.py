@@ -10,7 +10,6 @@ from __future__ import annotations
 import hashlib
 import os
 import site
-import socket
 import subprocess
 import sys
 from collections.abc import Mapping, Sequence
@@ -24,17 +23,16 @@ _SPAWN_AND_EXIT: Final = (
     "import os, subprocess, sys; "
     "child = subprocess.Popen(sys.argv[1:], cwd='/', start_new_session=True); os._exit(0)"
 )
-_OUTPUT_BYTES_MAX: Final = 1 << 16
 # A shell changes these variables between two commands, and no child depends on them.
 _SHELL_VARIABLES: Final = frozenset({"_", "OLDPWD", "PWD", "SHLVL"})
 
 if sys.platform == "win32":
-    from trimaran.system.windows import child_processes as windows
+    from trimaran.system.windows import child_processes as system
 
     # The root of the current drive would keep a removable disk busy.
-    _DIRECTORY, _LIBRARY_DIRECTORY, _CREATION_FLAGS = windows.SYSTEM_ROOT, "Lib", windows.CREATION_FLAGS
+    _DIRECTORY, _LIBRARY_DIRECTORY, _CREATION_FLAGS = system.SYSTEM_ROOT, "Lib", system.CREATION_FLAGS
 else:
-    import fcntl
+    from trimaran.system.posix import child_processes as system
 
     _DIRECTORY, _LIBRARY_DIRECTORY, _CREATION_FLAGS = "/", "lib", 0
 
@@ -117,33 +115,7 @@ def start_detached(
     process has ended without a write. Raises `TimeoutError`, and the process then keeps running.
     """
     variables = child_options(environment)["env"]
-    if sys.platform == "win32":
-        return windows.start_detached(command, stdin, stderr, variables, timeout_seconds)
-    # Another thread may fork at any time, and its child then holds all our descriptors for as long as it lives. Nothing
-    # here may therefore wait for the end of a pipe, as `subprocess` does. `shutdown` applies to all copies of a socket.
-    ours, theirs = socket.socketpair()
-    with ours:
-        with theirs:
-            theirs.setblocking(True)  # The calling program may have set a default timeout.
-            # If the program has closed its standard streams, the sources may have the numbers of the targets.
-            sources = [fcntl.fcntl(file, fcntl.F_DUPFD_CLOEXEC, 3) for file in (theirs, theirs, stderr)]
-            try:
-                streams = [(os.POSIX_SPAWN_DUP2, source, target) for target, source in enumerate(sources)]
-                pid = os.posix_spawn(sys.executable, detaching(command), variables, file_actions=streams)
-            finally:
-                for source in sources:
-                    os.close(source)
-        wait_options = os.WNOHANG
-        try:
-            ours.settimeout(timeout_seconds)
-            ours.sendall(stdin)
-            ours.shutdown(socket.SHUT_WR)
-            output = ours.recv(_OUTPUT_BYTES_MAX)
-            wait_options = 0  # The intermediate process has done its work, so it ends at once.
-            return output
-        finally:
-            with suppress(ChildProcessError):  # Servers such as gunicorn reap all their children.
-                os.waitpid(pid, wait_options)
+    return system.start_detached(detaching(command), stdin, stderr, variables, timeout_seconds)
 
 
 def start_hook(
