@@ -82,6 +82,7 @@ async def devices(tmp_path: Path, request: pytest.FixtureRequest) -> AsyncIterat
 def large_shares(monkeypatch: pytest.MonkeyPatch) -> None:
     """Make every share too large for `share` to take snapshots, so that overwriting a file loses its content."""
     monkeypatch.setattr("peer.sync.publish.capture.SMALL_SHARE_BYTES_MAX", 0)
+    monkeypatch.setattr("peer.sync.publish.capture.FILES_MAX", 0)
 
 
 @pytest.fixture

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Container
+from collections.abc import Callable, Container
 from dataclasses import dataclass
 from functools import partial
 from typing import Final
@@ -17,10 +17,12 @@ from peer.storage.index import Row, RowChanges, disk_bytes
 from peer.storage.store import Store
 from peer.storage.threads import Author, FileThreads, OnRead
 from trimaran.batching import batched
+from trimaran.formatting import format_size
 from trimaran.tasks import TaskSet
 
 FOREGROUND_BYTES_MAX: Final = 64 << 20  # A publish waits for this much, and for one batch of files at most.
 SMALL_SHARE_BYTES_MAX: Final = FOREGROUND_BYTES_MAX
+FILES_MAX: Final = ENTRIES_MAX // 2  # One version may take half of the store's entries, as of its bytes.
 # The pause after each new chunk in the background, which limits it to about 30 MB/s.
 PAUSE_SECONDS: Final = 0.002
 # The pause while the store has served a transfer within this time. Capturing then almost stops.
@@ -46,20 +48,46 @@ class Capturer:
             return set()
         return await asyncio.to_thread(self._history.capture, copy, dict(files[:BATCH_FILES]), 0)
 
-    async def capture_small_share(self, copy: WorkingCopy, manifest: Manifest, version: int) -> None:
-        """Capture all files of a version that `share` has just published, unless it is too large to wait for."""
+    async def capture_share(self, copy: WorkingCopy, manifest: Manifest, version: int) -> str:
+        """Capture all files of a version that `share` has just published, in the background unless it is small.
+
+        Returns a line for the user about what is kept, which is empty for a small share.
+        """
+
+        def read_rows() -> RowChanges:
+            return dict(self._store.index.iter_rows(copy))
 
         def capture() -> None:
-            rows = self._store.index.iter_rows(copy)
-            files = {path: row for path, row in rows if row.is_file and row.signature.size_bytes}
-            self._capture_new(copy, files, version, lambda _: None)
+            self._capture_new(copy, dict(_with_content(read_rows())), version, lambda _: None)
 
         if manifest.size_bytes <= SMALL_SHARE_BYTES_MAX and len(manifest.files) <= BATCH_FILES:
             await asyncio.to_thread(capture)
+            return ""
+        note = await asyncio.to_thread(self._describe_capture, manifest)
+        self._start(lambda on_read: self._capture_slowly(copy, read_rows(), version, on_read))
+        return note
+
+    def _describe_capture(self, manifest: Manifest) -> str:
+        """Say whether `_capture_slowly` will take all files of a version. Blocks."""
+        if len(manifest.files) > FILES_MAX:
+            reason = f"has more than the {FILES_MAX:,} files that this device's history keeps"
+        else:
+            size_bytes = sum(disk_bytes(file.size_bytes) for file in manifest.files)
+            if size_bytes <= (bytes_max := self._history.file_bytes_max()):
+                return (
+                    "For rollbacks, this device now copies this version into its history in the background, "
+                    f"which takes up to {format_size(size_bytes)}."
+                )
+            reason = f"exceeds the {format_size(bytes_max)} that `history_size` allows for one version"
+        return (
+            f"This version {reason}, so it can end when its files are overwritten. A replica prevents that."
+        )
 
     def capture_later(self, copy: WorkingCopy, rows: RowChanges, version: int) -> None:
         """Capture the published files that have no snapshot yet, in the background."""
-        work = partial(self._capture_slowly, copy, rows, version)
+        self._start(partial(self._capture_slowly, copy, rows, version))
+
+    def _start(self, work: Callable[[OnRead], None]) -> None:
         self._tasks.start(self._file_threads.run(work, author=Author("", "capture")))
 
     def _capture_slowly(self, copy: WorkingCopy, rows: RowChanges, version: int, on_read: OnRead) -> None:
@@ -70,7 +98,7 @@ class Capturer:
                 time.sleep(BUSY_PAUSE_SECONDS if is_busy else PAUSE_SECONDS)
 
         smallest = _smallest(rows, self._history.file_bytes_max())
-        for batch in batched(smallest[: ENTRIES_MAX // 2], BATCH_FILES):
+        for batch in batched(smallest[:FILES_MAX], BATCH_FILES):
             self._capture_new(copy, dict(batch), version, pause)
 
     def _capture_new(self, copy: WorkingCopy, files: dict[str, Row], version: int, on_read: OnRead) -> None:
@@ -81,9 +109,13 @@ class Capturer:
             self._history.capture(copy, new, version, on_read)
 
 
+def _with_content(rows: RowChanges) -> list[tuple[str, Row]]:
+    return [(path, row) for path, row in rows.items() if row and row.is_file and row.signature.size_bytes]
+
+
 def _smallest(rows: RowChanges, total_bytes: int, urgent: Container[str] = ()) -> list[tuple[str, Row]]:
     """Return the `urgent` files and then the smallest ones, as far as they fit into `total_bytes`."""
-    files = [(path, row) for path, row in rows.items() if row and row.is_file and row.signature.size_bytes]
+    files = _with_content(rows)
     chosen = []
     for path, row in sorted(files, key=lambda item: (item[0] not in urgent, item[1].signature.size_bytes)):
         if (size_bytes := disk_bytes(row.signature.size_bytes)) <= total_bytes:

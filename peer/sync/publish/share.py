@@ -205,7 +205,7 @@ class SharePublisher:
                 live.apply(transitions.end_request)
             await self._sender.record_version(live, version, manifest, changed, is_whole=True)
             saved_at, warnings = await self._spool.move_into_place(live) if request.is_spooled else ("", [])
-            await self._capturer.capture_small_share(live.copy, manifest, version.version)
+            history = await self._capturer.capture_share(live.copy, manifest, version.version)
             if request.is_queued:
                 live.apply(transitions.end_request)
                 await self._copies.save(live)
@@ -218,6 +218,7 @@ class SharePublisher:
                 version=version.version,
                 warnings=(*result.warnings, *warnings),
                 saved_at=saved_at,
+                history=history,
             )
 
         return await finish_even_if_cancelled(record())

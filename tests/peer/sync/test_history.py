@@ -228,3 +228,28 @@ async def test_the_source_of_an_old_version_is_not_offered_its_successor_from_an
     await ana.share(write(tmp_path / "snapshot", weights=b"first"), name="model")
     await ana.share(write(tmp_path / "tuned", weights=b"second"), name="model", replace=True)
     assert [row.has_new_version for row in await ana.transfers.list()] == [False, False]
+
+
+async def test_a_large_share_is_rolled_back_after_its_files_were_overwritten(
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("peer.sync.publish.capture.SMALL_SHARE_BYTES_MAX", 0)
+    ana = await devices.add("ana")
+    shared = await ana.share(model := write(tmp_path / "model", weights=BIG))
+    assert "copies this version" in shared.history and "3.0 MiB" in shared.history
+    await until(ana.internals.engine.store.index.chunked_trash, what="the snapshot")
+
+    await ana.share(write(model, weights=b"bad"), replace=True)
+    await ana.restore("boats/model@1")
+    await ana.get("boats/model", tmp_path / "restored")
+    assert read(tmp_path / "restored/model") == {"weights": BIG}
+
+
+async def test_share_says_that_a_version_exceeds_the_history(
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("peer.sync.publish.capture.SMALL_SHARE_BYTES_MAX", 1 << 20)
+    ana = await devices.add("ana", history_bytes=4 << 20)
+    assert (await ana.share(write(tmp_path / "small", weights=b"1"))).history == ""
+    shared = await ana.share(write(tmp_path / "model", weights=BIG))
+    assert "can end when its files are overwritten" in shared.history and "replica" in shared.history
