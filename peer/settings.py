@@ -84,6 +84,7 @@ class PeerSettings(FrozenStruct):
     up_bytes_per_second: int = 0  # For both rates, 0 means unlimited.
     down_bytes_per_second: int = 0
     history_bytes: int | None = None  # The history store's budget. None is the default, and 0 is unlimited.
+    cache_root: Path | None = None  # The version cache, if it is not in the home.
     memory_bytes: int = 128 << 20
     compress: Compress = "auto"
     map_port: bool = False  # Whether to ask the router for a port mapping.
@@ -122,6 +123,7 @@ def peer_settings(options: HomeOptions) -> PeerSettings:
         up_bytes_per_second=values["limit_upload"],
         down_bytes_per_second=values["limit_download"],
         history_bytes=values["history_size"],
+        cache_root=Path(values["cache_dir"]) if values["cache_dir"] else None,
         compress=values["compress"],
         map_port=values["map_port"],
         lan_discovery=values["lan_discovery"],

@@ -33,7 +33,7 @@ from trimaran.home import (
 from trimaran.rpc.cache import Cache, cache_directory, cache_errors
 from trimaran.settings import CLUSTER_KEYS, HomeOptions, is_cluster_of_home
 from trimaran.values import exact_pattern, parse_path_in_group, split_version, strip_scheme
-from trimaran.version_cache import FILES, UNKNOWN_PIN, VersionCache
+from trimaran.version_cache import UNKNOWN_PIN, StoredVersion, VersionCache
 
 SERVE_DELAY_SECONDS: Final = 1.0  # A script that ends sooner after a hit starts no daemon.
 SERVE_INTERVAL_SECONDS: Final = 60.0  # Repeated hits on one version contact the daemon at most this often.
@@ -55,7 +55,8 @@ class Caller(NamedTuple):
     key: str  # An access key with which the home may not have logged in yet, or "".
     # Both may need a tracker, so they are never waited for if the disk can answer. The second outlasts a closed client.
     connect: Callable[[], Cache]
-    connect_in_background: Callable[[], Cache]
+    # This is None for a command, which ends at once and leaves the path to another program.
+    connect_in_background: Callable[[], Cache] | None
 
 
 def find_or_fetch(
@@ -69,17 +70,20 @@ def find_or_fetch(
     root = cache_directory(caller.options, home)
     has_login = bool(caller.key) or os.path.exists(home / SIGN_IN_FILE)
 
-    def find() -> tuple[Path, int] | None:
+    def find() -> StoredVersion | None:
         with cache_errors():
-            found = VersionCache(root, _cluster_pins(caller, home, root)).find(group, name, number, patterns)
-        if found is None:
-            return None
-        if has_login:
-            _serve_in_background(caller, home, group, found.directory)
-        return _path_within(found.directory / FILES, path, f"{group}/{typed_name}"), found.record.version
+            return VersionCache(root, _cluster_pins(caller, home, root)).find(group, name, number, patterns)
+
+    def hand_over(files: Path) -> Path:
+        # Such a program does not ask again, so it is not known when it moves to another version.
+        if number is not None or caller.connect_in_background is None:
+            VersionCache(root).pin(files.parent)
+        if has_login and caller.connect_in_background is not None:
+            _serve_in_background(caller.connect_in_background, home, group, files.parent)
+        return _path_within(files, path, f"{group}/{typed_name}")
 
     if number is not None and (cached := find()):
-        return cached[0]
+        return hand_over(cached.files_root)
     if not has_login and (cached := find()):
         reason = _NO_LOGIN
     else:
@@ -96,13 +100,14 @@ def find_or_fetch(
                 raise
             reason = _reason_for_fallback(error)
         else:
-            keep_daemon_for_cache(home)
-            _serve_in_background(caller, home, group, files.parent)
-            return _path_within(files, path, f"{group}/{typed_name}")
+            if caller.connect_in_background is not None:
+                keep_daemon_for_cache(home)
+            return hand_over(files)
+    found = hand_over(cached.files_root)
     if number is None:
-        message = f"Using the cached {group}/{name}@{cached[1]}, which may be outdated. {reason}"
+        message = f"Using the cached {group}/{name}@{cached.record.version}, which may be outdated. {reason}"
         warnings.warn(message, stacklevel=3)
-    return cached[0]
+    return found
 
 
 def _patterns(path: str, include: Sequence[str]) -> tuple[str, ...]:
@@ -151,7 +156,9 @@ def _reason_for_fallback(error: TrimaranError) -> str:
     return f"{error.message} {error.hint}".strip()
 
 
-def _serve_in_background(caller: Caller, home: Path, group: str, version_directory: Path) -> None:
+def _serve_in_background(
+    connect: Callable[[], Cache], home: Path, group: str, version_directory: Path
+) -> None:
     """Have the daemon serve the cache while this process lives, and start it if necessary. Never waits or raises."""
     key = (os.getpid(), home, version_directory)  # A forked child may outlive its parent's threads.
     if time.monotonic() - _contacted_at.get(key, -math.inf) < SERVE_INTERVAL_SECONDS:
@@ -160,7 +167,7 @@ def _serve_in_background(caller: Caller, home: Path, group: str, version_directo
 
     def serve() -> bool:
         try:
-            cache = caller.connect_in_background()
+            cache = connect()
             keep_daemon_for_cache(home)
             cache._serve(group, version_directory.parents[1].as_posix())
         except (TrimaranError, OSError) as error:

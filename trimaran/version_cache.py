@@ -7,10 +7,15 @@
     CACHE/SHARE/N-ID/files/           The content.
     CACHE/SHARE/N-ID/record           A `VersionRecord`. It is named `partial-record` while only a part is cached.
     CACHE/SHARE/N-ID/manifest/        The manifest and the chunk lists, with which any home can serve the version.
+    CACHE/SHARE/N-ID/pinned           Its time is that of the last request by number, or through `cache path`.
 
 SHARE has a hash of GROUP/NAME, and each ID also depends on the cluster and the group's id. Only a daemon adds files
 (`peer/cache/`). It writes the record last, so a file that no record lists does not count. Any process may look a version
-up or remove it. The modification time of a version's directory is its last use.
+up or remove it.
+
+A version with the same content as a cached one, such as a rollback, has only a record and a manifest. Its *content
+directory* is the `N-ID` of the other version, and that of any other version is its own. Versions are evicted together
+with their content directory, whose modification time is their last use.
 
 A cluster is identified by the pin of its CA, which an access key contains too.
 """
@@ -19,17 +24,19 @@ from __future__ import annotations
 
 import fnmatch
 import hashlib
+import math
 import os
 import shutil
 import stat
 import time
 import uuid
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections import Counter
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from datetime import UTC, datetime
 from functools import lru_cache
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Annotated, Final, NamedTuple
 
 import msgspec
 from msgspec import Struct
@@ -41,10 +48,13 @@ from trimaran.reports import CachedVersion
 from trimaran.system import locks
 from trimaran.system.durable_files import write_durably
 from trimaran.system.entries import link_status, scan_folder
-from trimaran.system.files import create_file, open_for_update
+from trimaran.system.files import create_file, disk_usage_bytes, open_for_update
 from trimaran.system.ownership import is_owned_by_user, is_trusted, reject_planted_path
+from trimaran.values import exact_pattern
 
-PROTECTED_SECONDS: Final = 86_400  # A version is never evicted this soon after a use.
+PROTECTED_SECONDS: Final = 86_400  # Only a full disk evicts a version this soon after a use.
+RECENT_VERSIONS: Final = 2  # A server that is switching to a version still needs the previous one.
+PIN_RENEWAL_SECONDS: Final = 60.0  # Repeated hits write the `PINNED` marker at most this often.
 LOCK_SECONDS_MAX: Final = 2.0  # The cache's lock is held for a moment, unless its holder is frozen.
 CACHE_DIRECTORY: Final = "version-cache"  # The default cache, in the home.
 CACHE_MARKER: Final = ".trimaran-cache"
@@ -53,6 +63,7 @@ LOCK: Final = "lock"
 FILES: Final = "files"
 RECORD: Final = "record"
 PARTIAL_RECORD: Final = "partial-record"  # Release 1.0 would take any `record` for that of a whole version.
+PINNED: Final = "pinned"
 WITHDRAWN: Final = "withdrawn"  # A marker beside the record. Only a pinned call returns such a version.
 # The pin in the records of release 1.0. Such a version belongs to the home in which the cache is.
 UNKNOWN_PIN: Final = ""
@@ -86,6 +97,8 @@ class VersionRecord(Struct, frozen=True):
     shared_by: str = ""
     # The patterns of each call that has asked for a part. It is empty if the version is whole.
     selections: list[tuple[str, ...]] = []
+    # The name of the content directory, if it is another version's. Earlier releases find no files, and copy them.
+    content_name: Annotated[str, msgspec.Meta(pattern=r"^([0-9]+-[0-9a-f]+)?\Z")] = ""
 
     def files(self) -> list[CachedFile]:
         return msgspec.msgpack.decode(self.encoded_files, type=list[CachedFile])
@@ -113,24 +126,33 @@ class StoredVersion(NamedTuple):
     record: VersionRecord
     signature: tuple[int, int]  # The size and the time of the record's file.
 
+    @property
+    def content_directory(self) -> Path:
+        return _content_directory(self.directory, self.record)
+
+    @property
+    def files_root(self) -> Path:
+        """The directory that `cached_path` returns."""
+        return self.content_directory / FILES
+
     def report(self) -> CachedVersion:
         return CachedVersion(
             group=self.record.group,
             name=self.record.name,
             version=self.record.version,
-            path=(self.directory / FILES).as_posix(),
+            path=self.files_root.as_posix(),
             size_bytes=self.record.size_bytes,
             used_at=f"{datetime.fromtimestamp(self.used_at, UTC):%Y-%m-%dT%H:%M:%SZ}",
             is_partial=bool(self.record.selections),
         )
 
-    def intact_files(self) -> list[CachedFile]:
-        """Return the files that still have their content, with their current times. Raises OSError.
+    def intact_files(self, files: Sequence[CachedFile] | None = None) -> list[CachedFile]:
+        """Return the files, by default of all, that still have their content, with their current times. Raises OSError.
 
         A file is hashed only if its time has changed, which copying the cache into an image may do too.
         """
-        intact, root = [], (self.directory / FILES).as_posix()
-        for file in self.record.files():
+        intact, root = [], self.files_root.as_posix()
+        for file in self.record.files() if files is None else files:
             with suppress(FileNotFoundError, NotADirectoryError):
                 status = link_status(f"{root}/{file.path}")
                 if status.st_size != file.size_bytes or not stat.S_ISREG(status.st_mode):
@@ -140,6 +162,30 @@ class StoredVersion(NamedTuple):
                 elif _file_hash(f"{root}/{file.path}", file.size_bytes, status.st_ctime_ns) == file.file_hash:
                     intact.append(replace(file, mtime_ns=status.st_mtime_ns))
         return intact
+
+    def verify(self, on_read: Callable[[int], object]) -> list[Path]:
+        """Hash every file, and return those that are missing or damaged. The next hit repairs them. Raises OSError."""
+        damaged = []
+        for file in self.record.files():
+            path = self.files_root / file.path
+            with suppress(FileNotFoundError, NotADirectoryError), path.open("rb") as opened:
+                is_same_size = link_status(path).st_size == file.size_bytes
+                if is_same_size and chunk_file(opened, file.size_bytes, on_read).file_hash == file.file_hash:
+                    continue
+            damaged.append(path)
+            with suppress(OSError):  # A new time makes the next hit hash the file.
+                os.utime(path)
+        return damaged
+
+
+def _content_directory(directory: Path, record: VersionRecord) -> Path:
+    return directory.with_name(record.content_name) if record.content_name else directory
+
+
+@lru_cache(maxsize=4)  # A data loader asks for one file of the same version after another.
+def _files_by_pattern(encoded_files: bytes) -> dict[str, CachedFile]:
+    files = msgspec.msgpack.decode(encoded_files, type=list[CachedFile])
+    return {exact_pattern(file.path): file for file in files}
 
 
 @lru_cache(maxsize=4096)  # A read-only cache cannot record the result.
@@ -194,12 +240,20 @@ class VersionCache:
             )
 
     def use(self, version: StoredVersion, patterns: Sequence[str] = ()) -> bool:
-        """Mark a version as used, and return whether it has the selected files, and all its files are intact."""
+        """Mark a version as used, and return whether it has the selected files, and all its files are intact.
+
+        If each pattern names one file, only those files are examined.
+        """
         if not version.record.covers(patterns):
             return False
         # The cache may be read-only, as in a container image.
         with suppress(OSError), self._locked_if_possible(is_shared=True):
-            os.utime(version.directory)
+            for directory in {version.content_directory, version.directory}:
+                os.utime(directory)
+        if patterns:
+            files = _files_by_pattern(version.record.encoded_files)
+            if all(pattern in files for pattern in patterns):
+                return len(version.intact_files([files[pattern] for pattern in patterns])) == len(patterns)
         recorded, intact = version.record.files(), version.intact_files()
         if len(intact) < len(recorded):
             return False
@@ -262,6 +316,26 @@ class VersionCache:
                     names = [child.name for child in found if child.is_dir(follow_symlinks=False)]
                 yield from (entry / name for name in fnmatch.filter(names, pattern))
 
+    def pin(self, content_directory: Path) -> None:
+        """Keep a full disk from evicting a version for a day, if this user writes the cache. Never raises."""
+        with suppress(OSError):
+            is_due = _seconds_since_pin(content_directory) > PIN_RENEWAL_SECONDS
+            if is_due and is_owned_by_user(content_directory.stat(), content_directory):
+                with self._locked_if_possible(is_shared=True):
+                    (content_directory / PINNED).unlink(missing_ok=True)
+                    create_file(content_directory / PINNED, 0o644).close()
+
+    def unfinished_bytes(self) -> int:
+        """Return the disk space that unfinished downloads take."""
+        used_bytes = 0
+        for staging in self._subdirectories(None, "staging-*"):
+            # The download may be running.
+            with suppress(FileNotFoundError), scan_folder(staging) as entries:
+                for entry in entries:
+                    with suppress(FileNotFoundError):
+                        used_bytes += disk_usage_bytes(link_status(staging / entry.name))
+        return used_bytes
+
     def set_withdrawn(self, directory: Path, *, is_withdrawn: bool) -> None:
         """Set whether unpinned calls must not fall back to a version, if the cache is writable. This is no use of it."""
         marker = directory / WITHDRAWN
@@ -278,41 +352,61 @@ class VersionCache:
     # --- Removal ---
 
     def evict(self, budget_bytes: int) -> None:
-        """Remove the least recently used versions until the others fit the budget, or are all protected."""
-        versions = VersionCache(self.root).versions()
-        self._remove_oldest(versions, sum(version.record.size_bytes for version in versions) - budget_bytes)
+        """Remove the least recently used versions until the others fit the budget, or were all used in the last day."""
+        versions = self._one_for_each_content()
+        excess_bytes = sum(version.record.size_bytes for version in versions) - budget_bytes
+        self._remove(list(filter(_is_expired, versions)), excess_bytes)
 
     def free_space(self, lacking_bytes: int) -> bool:
-        """Remove unprotected versions until this much is freed, and return whether anything was removed.
+        """Remove the least recently used versions until this much is freed, and return whether anything was removed.
 
-        If they are too small in total, they all stay, because callers can still fall back to them.
+        A version stays if it was pinned in the last day. The `RECENT_VERSIONS` of each share go last, and only after a
+        day without a use. If the others are too small in total, they all stay, because callers can fall back to them.
         """
-        versions = VersionCache(self.root).versions()
-        expired = [version for version in versions if time.time() - version.used_at >= PROTECTED_SECONDS]
-        is_enough = sum(version.record.size_bytes for version in expired) >= lacking_bytes
-        return self._remove_oldest(versions, lacking_bytes if is_enough else 0)
+        older, recent, counts = [], [], Counter[Path]()
+        for version in reversed(self._one_for_each_content()):
+            counts[version.directory.parent] += 1
+            if counts[version.directory.parent] <= RECENT_VERSIONS:
+                recent.append(version)
+            elif _seconds_since_pin(version.content_directory) >= PROTECTED_SECONDS:
+                older.append(version)
+        candidates = [*reversed(older), *filter(_is_expired, reversed(recent))]
+        is_enough = sum(version.record.size_bytes for version in candidates) >= lacking_bytes
+        return self._remove(candidates, lacking_bytes if is_enough else 0)
 
-    def _remove_oldest(self, versions: Sequence[StoredVersion], size_bytes: int) -> bool:
-        """Remove abandoned downloads, and unprotected versions of this total size. Return whether there were any."""
-        for directory in set(self._subdirectories(None, "*")) - {version.directory for version in versions}:
-            self._retire(directory, PROTECTED_SECONDS)
-        for version in versions:
-            if size_bytes > 0 and self._retire(version.directory, PROTECTED_SECONDS):
+    def _one_for_each_content(self) -> list[StoredVersion]:
+        """Return the largest version of each content directory, for all clusters, least recently used first."""
+        by_size = sorted(VersionCache(self.root).versions(), key=lambda version: version.record.size_bytes)
+        largest = {version.content_directory: version for version in by_size}
+        return sorted(largest.values(), key=lambda version: version.used_at)
+
+    def _remove(self, candidates: Sequence[StoredVersion], size_bytes: int) -> bool:
+        """Remove the first candidates of this total size, and abandoned directories. Return whether there were any."""
+        for version in candidates:
+            if size_bytes > 0 and self._retire(version.content_directory, version.used_at):
                 size_bytes -= version.record.size_bytes
+        versions = VersionCache(self.root).versions()
+        needed = {path for version in versions for path in (version.directory, version.content_directory)}
+        for directory in set(self._subdirectories(None, "*")) - needed:
+            self._retire(directory, time.time() - PROTECTED_SECONDS)
         return self._delete_retired()
 
     def clear(self, *, in_use: bool) -> list[StoredVersion]:
-        """Remove the unprotected versions, or with `in_use` all of them, and return them."""
+        """Remove the versions that were not used in the last day, or with `in_use` all of them, and return them."""
         versions = VersionCache(self.root).versions()
         for directory in list(self._subdirectories(None, "*")):
-            self._retire(directory, None if in_use else PROTECTED_SECONDS)
+            self._retire(directory, math.inf if in_use else time.time() - PROTECTED_SECONDS)
         self._delete_retired()
-        return [version for version in versions if not version.directory.exists()]
+        return [
+            version
+            for version in versions
+            if not (version.directory.exists() and version.content_directory.exists())
+        ]
 
-    def _retire(self, directory: Path, unused_seconds: float | None) -> bool:
-        """Rename a directory for deletion, unless it was used within `unused_seconds`. Return whether it is gone."""
+    def _retire(self, directory: Path, used_until: float) -> bool:
+        """Rename a directory for deletion, unless it was used after this Unix time. Return whether it is gone."""
         with self._locked(), suppress(FileNotFoundError):
-            if unused_seconds is not None and time.time() - directory.stat().st_mtime < unused_seconds:
+            if directory.stat().st_mtime > used_until:
                 return False
             directory.rename(directory.with_name(f"retired-{uuid.uuid4().hex}"))
         return True
@@ -354,6 +448,17 @@ class VersionCache:
                 locks.unlock(file.fileno())  # Another thread may have forked meanwhile.
 
 
+def _is_expired(version: StoredVersion) -> bool:
+    return time.time() - version.used_at >= PROTECTED_SECONDS
+
+
+def _seconds_since_pin(content_directory: Path) -> float:
+    try:
+        return time.time() - link_status(content_directory / PINNED).st_mtime
+    except FileNotFoundError:
+        return math.inf
+
+
 def short_digest(*parts: object) -> str:
     """Return 32 hexadecimal digits that depend on all parts, for the name of a directory."""
     return hashlib.sha256(os.fsencode("/".join(map(str, parts)))).hexdigest()[:32]
@@ -371,11 +476,17 @@ def _record_file(directory: Path) -> tuple[Path, tuple[int, int]]:
 
 def _load(directory: Path, known: StoredVersion | None) -> StoredVersion:
     path, signature = _record_file(directory)
-    if known is not None and known.signature == signature:
-        record = known.record
-    else:
-        record = msgspec.msgpack.decode(path.read_bytes(), type=VersionRecord)
-    return StoredVersion(directory, directory.stat().st_mtime, record, signature)
+    record = (
+        known.record if known is not None and known.signature == signature else _read_record(path, signature)
+    )
+    return StoredVersion(directory, _content_directory(directory, record).stat().st_mtime, record, signature)
+
+
+@lru_cache(
+    maxsize=8
+)  # The record of a million files has about 100 MB, which is too much to read at each hit.
+def _read_record(path: Path, _signature: tuple[int, int]) -> VersionRecord:
+    return msgspec.msgpack.decode(path.read_bytes(), type=VersionRecord)
 
 
 def remove_read_only(directory: Path) -> None:

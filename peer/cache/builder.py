@@ -43,6 +43,7 @@ from trimaran.version_cache import (
     CACHE_MARKER,
     FILES,
     LOCK,
+    RECORD,
     CachedFile,
     StoredVersion,
     VersionRecord,
@@ -92,11 +93,21 @@ def create_share_directory(share: Path) -> None:
 
 def locate_files(version: StoredVersion) -> dict[bytes, list[ContentLocation]]:
     """Return the files of a cached version as sources of a download, which verifies what it reads."""
-    root = version.directory / FILES
+    root = version.files_root
     return {
         file.file_hash: [ContentLocation(None, f"{root}/{file.path}", FileStatus.CHANGED, file.size_bytes)]
         for file in version.record.files()
     }
+
+
+def find_same_content(manifest: Manifest, versions: Iterable[StoredVersion]) -> StoredVersion | None:
+    """Return the most complete of the cached versions that have the content of a manifest, or None."""
+    for version in sorted(versions, key=lambda version: -version.record.size_bytes):
+        if version.record.selections or version.record.size_bytes == manifest.size_bytes:
+            other = ManifestFolder(version.directory / MANIFEST).load(version.record.manifest_id)
+            if other is not None and other.has_content_of(manifest) and version.files_root.is_dir():
+                return version
+    return None
 
 
 def import_chunk_lists(store: Store, version: StoredVersion) -> None:
@@ -127,8 +138,9 @@ def clone_into_staging(
 class CacheBuilder:
     """Adds files to one version's directory: call `plan`, download `missing`, and call `finish`.
 
-    The caller holds the lock of the share. `cached` is the version as far as it is cached already. Its intact files are
-    not touched, because a program may be using them.
+    The caller holds the lock of the share. `cached` is the version as far as it is cached already, or else another version
+    with the same content, whose files this one then shares. Its intact files are not touched, because a program may be
+    using them.
     """
 
     def __init__(
@@ -145,7 +157,7 @@ class CacheBuilder:
         self._version = version
         self._manifest = manifest
         self._directory = directory
-        self._root = directory / FILES
+        self._root = cached.files_root if cached else directory / FILES
         self._cached = cached
         self._files: dict[str, CachedFile] = {}  # The intact files, by path.
         self._entries: dict[str, TargetEntry] = {}  # Everything else that is wanted, by path.
@@ -241,6 +253,8 @@ class CacheBuilder:
                     )
         for folder in self._set_folder_modes(0o555):
             sync_folder(folder)
+        if self._selections:  # A version whose content directory was evicted may have left its record.
+            (self._directory / RECORD).unlink(missing_ok=True)
         self._record(ca_pin).save(self._directory)
         sync_folder(self._directory.parent)
         remove_read_only(staging_path)
@@ -287,6 +301,7 @@ class CacheBuilder:
             ca_pin=ca_pin,
             shared_by=version.shared_by,
             selections=self._selections,
+            content_name="" if self._root.parent == self._directory else self._root.parent.name,
         )
 
 

@@ -16,6 +16,7 @@ from peer.cache.builder import (
     CacheBuilder,
     clone_into_staging,
     create_share_directory,
+    find_same_content,
     import_chunk_lists,
     locate_files,
 )
@@ -41,6 +42,7 @@ from trimaran.version_cache import LOCK, StoredVersion, VersionCache, short_dige
 T = TypeVar("T")
 
 PROGRESS_SECONDS: Final = 0.5
+SOURCES_MAX: Final = 8  # The most recently used versions in which unchanged content is looked for.
 _FULL_DISK_BYTES: Final = 16 << 20  # A disk with less free space may have rejected a write.
 
 
@@ -68,6 +70,7 @@ class CacheDownload:
             self._share / f"staging-{short_digest(*scope, version.share_id, version.prior_withdrawal)}"
         )
         self._directory = self._share / f"{version.version}-{short_digest(*scope, version.manifest_id)}"
+        self._content_directory = self._directory
         self._download: Download | None = None
 
     def find(self) -> StoredVersion | None:
@@ -130,7 +133,7 @@ class CacheDownload:
         """Report progress until cancelled, and keep the lock and the directories from looking abandoned."""
 
         def touch() -> None:
-            for path in (self._share / LOCK, self._staging, self._directory):
+            for path in (self._share / LOCK, self._staging, self._directory, self._content_directory):
                 with suppress(OSError):
                     os.utime(path)
 
@@ -143,7 +146,10 @@ class CacheDownload:
     async def run(
         self, patterns: Sequence[str], sources: Sequence[StoredVersion], patience_seconds: float
     ) -> StoredVersion:
-        """Download the files that match the patterns, and serve them. The content of `sources` may be reused."""
+        """Download the files that match the patterns, and serve them.
+
+        The content of `sources`, which are least recently used first, may be reused.
+        """
         cached = await asyncio.to_thread(self.find)
         if cached is not None:
             # It may have been named by release 1.0, or before a CA rotation.
@@ -173,11 +179,15 @@ class CacheDownload:
         patience_seconds: float,
     ) -> None:
         manifest = await self._downloads.fetch_manifest(self._version, patience_seconds)
+        cached = cached or await finish_in_thread(find_same_content, manifest, sources)
+        if cached is not None:
+            self._content_directory = cached.content_directory
+            await asyncio.to_thread(os.utime, self._content_directory)  # This keeps it from being evicted.
         builder = CacheBuilder(self._store, self._group, self._version, manifest, self._directory, cached)
 
         def find_reusable() -> dict[bytes, list[ContentLocation]]:
             reusable = builder.leftovers()
-            for source in sources:
+            for source in sources[-SOURCES_MAX:]:
                 with suppress(OSError):  # The source may have been evicted.
                     import_chunk_lists(self._store, source)
                 reusable |= locate_files(source)
@@ -218,8 +228,8 @@ class CacheDownload:
                 raise NoSpaceError(
                     f"{share_label(self._version)}@{self._version.version} does not fit into the cache {self._cache.root}.{amount}",
                     code="no-space",
-                    hint="Set TRIMARAN_CACHE_DIR to a larger disk. To remove even the versions that were used in the "
-                    f"last day: {command_line('cache clear', in_use=True)}",
+                    hint="Set TRIMARAN_CACHE_DIR to a larger disk. To remove even the versions that programs may "
+                    f"be using: {command_line('cache clear', in_use=True)}",
                 ) from error
 
     def _is_other_disk_full(self, error: Exception) -> bool:

@@ -31,7 +31,7 @@ from peer.tracker.group_view import GroupView
 from trimaran.errors import TrimaranError
 from trimaran.home import home_ca_pins
 from trimaran.tasks import finish_in_thread, wait_for_event
-from trimaran.version_cache import FILES, StoredVersion, VersionCache, VersionRecord
+from trimaran.version_cache import StoredVersion, VersionCache, VersionRecord
 
 log = logging.getLogger("trimaran.peer.cache")
 
@@ -80,7 +80,7 @@ class _GroupFiles:
 
     def mark_suspect(self, path: str) -> None:
         for version in self.versions:
-            if path.startswith(f"{version.stored.directory.as_posix()}/") and path not in version.suspects:
+            if path.startswith(f"{version.stored.files_root.as_posix()}/") and path not in version.suspects:
                 version.suspects.add(path)
                 with suppress(OSError):  # A new time makes the next hit or scan verify the file.
                     os.utime(path)
@@ -88,12 +88,13 @@ class _GroupFiles:
 
 @dataclass(eq=False)
 class ServedVersions:
-    """The versions in the caches that this home has used. `run` keeps them served. Use only from the event loop."""
+    """The versions in the caches that this home has used or is configured with. `run` keeps them served. Use only from the event loop."""
 
     _agent: TrackerAgent
     _store: Store
     _offers: Offers
     _ca: Path | None
+    _configured_root: Path | None  # The setting `cache_dir`.
 
     def __post_init__(self) -> None:
         self._saved = SavedCaches()
@@ -127,14 +128,24 @@ class ServedVersions:
         while True:
             self._must_scan.clear()
             await self._scan()
-            await wait_for_event(
-                self._must_scan, self._agent.timings.rescan_seconds if self._saved.roots else None
-            )
+            has_caches = self._saved.roots or self._configured_root
+            await wait_for_event(self._must_scan, self._agent.timings.rescan_seconds if has_caches else None)
+
+    async def find(self, group: str, name: str) -> list[StoredVersion]:
+        """Return a share's versions in all of these caches, least recently used first."""
+        versions, _ = await asyncio.to_thread(self._list_versions, self._roots(), self._known)
+        return [
+            version for version in versions if (version.record.group, version.record.name) == (group, name)
+        ]
+
+    def _roots(self) -> set[str]:
+        own = filter(None, (self._store.home.default_cache, self._configured_root))
+        return {*self._saved.roots, *self._new_roots, *(root.as_posix() for root in own)}
 
     async def _scan(self) -> None:
         # A download may add a version during the scan, which is then newer than the listing.
-        before, new_roots, self._new_roots = dict(self._served), self._new_roots, set()
-        roots = {*self._saved.roots, *new_roots, self._store.home.default_cache.as_posix()}
+        before, roots = dict(self._served), self._roots()
+        self._new_roots = set()
         versions, used_roots = await asyncio.to_thread(self._list_versions, roots, self._known)
         self._known = {version.directory: version for version in versions}
         changed = [served for path, served in before.items() if path not in self._known]
@@ -222,7 +233,7 @@ class ServedVersions:
 
     def _load_files(self, stored: StoredVersion) -> dict[bytes, tuple[str, int]]:
         import_chunk_lists(self._store, stored)
-        root = (stored.directory / FILES).as_posix()
+        root = stored.files_root.as_posix()
         return {file.file_hash: (f"{root}/{file.path}", file.size_bytes) for file in stored.record.files()}
 
     def _is_listed(self, record: VersionRecord) -> bool:
@@ -260,7 +271,7 @@ async def _verify(served: _ServedVersion) -> bool:
     """Clear the suspects of a version that are intact after all, and return whether there were any."""
     with suppress(OSError):
         root, files = (
-            (served.stored.directory / FILES).as_posix(),
+            served.stored.files_root.as_posix(),
             await asyncio.to_thread(served.stored.intact_files),
         )
         if intact := served.suspects.copy().intersection(f"{root}/{file.path}" for file in files):

@@ -150,7 +150,7 @@ class Engine:
         self.offers = offers = Offers(
             agent, store, self.swarms, self.connections, self.authorizer, tasks, lambda: self.server.recheck()
         )
-        self.cached_versions = ServedVersions(agent, store, offers, settings.ca)
+        self.cached_versions = ServedVersions(agent, store, offers, settings.ca, settings.cache_root)
         self.cleaner = Cleaner(agent, store, trash, self.history, self.file_threads, self._content_in_use)
         response_budget = ResponseBudget()
         self.fetcher = Fetcher(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
 import sys
 from pathlib import Path
@@ -9,6 +10,8 @@ from pathlib import Path
 import pytest
 from deployment import TIMEOUT_SECONDS, Deployment, Device, write_files
 from test_checked_rollout import HERE, WEIGHTS, with_last_weight
+
+from testkit.hosts.guides import commands
 
 
 class Loader:
@@ -101,3 +104,20 @@ def test_a_real_model_loads_before_and_after_its_next_version(
     assert load("crew/model") == "True 104 True\n"
     ana.share(write_files(model, {"onnx/README.md": "second"}))
     assert load("crew/model@2") == load("crew/model@1") == "True 104 True\n"
+
+
+@pytest.mark.long
+def test_the_guide_publishes_a_snapshot_of_hugging_face(
+    deployment: Deployment, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delenv("SSL_CERT_FILE")
+    pytest.importorskip("huggingface_hub")
+    ana, server = deployment.owner, deployment.add_server("server")
+    variables = {
+        "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
+        "HF_HOME": str(ana.folder / "hub"),
+    }
+    script = commands("models", "Publish from Hugging Face")
+    subprocess.run(["sh", "-ec", script], env=ana.cli.environment | variables, check=True)
+    directory = Path(server.cli.answer("cache", "path", "crew/minilm")["path"])
+    assert (directory / WEIGHTS).stat().st_size > 80 << 20 and not (directory / WEIGHTS).is_symlink()

@@ -21,6 +21,7 @@ from testkit.waiting import HANG_SECONDS
 from trimaran.daemon.lifecycle import has_daemon
 from trimaran.home import CONTROL_SOCKET, lock_holder
 from trimaran.system.locks import lock_pid_file
+from trimaran.version_cache import PINNED
 
 GUIDE = (ROOT / "docs/guides/models.md").read_text()
 LOAD = "import sys, trimaran; print((trimaran.cached_path(sys.argv[1]) / 'weights').read_text(), flush=True)"
@@ -68,6 +69,29 @@ def test_the_daemon_serves_while_a_program_runs_and_then_exits(deployment: Deplo
     finally:
         server.kill()
     wait_until(lambda: lock_holder(one.home) is None, HANG_SECONDS, "the exit of the server's daemon")
+
+
+def test_a_new_pod_prints_a_path_and_serves_the_cache_that_it_has_inherited(
+    deployment: Deployment, tmp_path: Path
+) -> None:
+    ana, old, new, later = deployment.owner, *map(deployment.add_server, ("old", "new", "later"))
+    for pod in (old, new):
+        pod.cli.variables["TRIMARAN_CACHE_DIR"] = str(tmp_path / "volume")
+    ana.share(write_files(ana.folder / "model", {"weights": "first"}))
+    printed = old.cli.run("cache", "path", "crew/model").stdout
+    directory = Path(printed.removesuffix("\n"))
+    assert (directory / "weights").read_text() == "first" and (directory.parent / PINNED).exists()
+    assert lock_holder(old.home) is None, "a script leaves no process behind"
+    ana.stop()
+
+    assert new.cli.answer("cache", "path", "crew/model@1/weights")["path"] == str(directory / "weights")
+    new.start()
+    assert load(later.cli, "crew/model@1").stdout == "first\n"
+    assert new.cli.answer("verify", "crew/model")["done_bytes"] == len("first")
+
+    deployment.kill_tracker()
+    fallback = new.cli.run("cache", "path", "crew/model")
+    assert fallback.stdout == printed and "may be outdated" in fallback.stderr
 
 
 def test_a_cache_keeps_the_models_of_two_clusters_apart(tmp_path: Path) -> None:
@@ -165,8 +189,18 @@ def test_the_guide(deployment: Deployment, tmp_path: Path) -> None:
         train("bad")
         run(ana.cli, commands("models", "Publish the next version"))
         assert served() == "['bad']"
+        promotion = commands("models", "Promote a tested version")
+        for number, name in (("2", "bad"), ("1", "good")):
+            run(ana.cli, promotion.replace("@2", f"@{number}"))
+            stable = run(
+                server, "trimaran cache path crew/model-stable --quiet", TRIMARAN_KEY_FILE="crew.key"
+            )
+            assert list(safetensors.load_file(Path(stable.strip(), "model.safetensors"))) == [name]
         run(ana.cli, commands("models", "Roll back") + commands("models", "Roll back", 1))
         assert served() == "['good']"
+        assert "model.safetensors" in run(
+            server, commands("models", "Give a server a path").replace("vllm serve", "ls")
+        )
         assert "crew/model@3" in run(server, commands("models", "Manage the space"))
 
         # No container engine runs here, so the Dockerfile's own step runs in a shell, with other paths.

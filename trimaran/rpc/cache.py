@@ -32,6 +32,11 @@ class Cache(RpcNamespace):
         with cache_errors():
             return [version.report() for cache in self._caches() for version in cache.versions()]
 
+    def unfinished_bytes(self) -> int:
+        """Return the disk space that unfinished downloads take in the cache."""
+        with cache_errors():
+            return sum(cache.unfinished_bytes() for cache in self._caches())
+
     def _caches(self) -> Iterator[VersionCache]:
         options = self._options()
         homes = (options.home_folder, *nested_homes(options.home_folder))

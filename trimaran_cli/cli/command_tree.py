@@ -55,7 +55,7 @@ COMMANDS: dict[str, dict[str, str]] = {
         "rm files.history:rm": "Delete a share, one version of it, or one path in it.",
         "restore files.history:restore": "Bring back an earlier version or a deleted share.",
         "trash files.trash:app": "List, restore and delete the files that updates have replaced on this device.",
-        "cache files.cache:app": "List and remove the versions that Python programs have cached.",
+        "cache files.cache:app": "Download, list and remove the versions that servers load from the cache.",
     },
     "Transfers": {
         "transfer files.transfer:app": "List, pause, resume and cancel transfers.",

@@ -7,7 +7,7 @@ import logging
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import TypeVar
 
 from cluster.api import types as t
 from cluster.client.errors import TrackerError
@@ -22,13 +22,11 @@ from trimaran.errors import ConflictError, NotFoundError, UnavailableError
 from trimaran.hints import command_line
 from trimaran.rpc.cache import Cache
 from trimaran.tasks import finish_in_thread
-from trimaran.version_cache import FILES, StoredVersion, VersionCache
+from trimaran.version_cache import StoredVersion, VersionCache
 
 log = logging.getLogger("trimaran.peer.cache")
 
 T = TypeVar("T")
-
-SOURCES_MAX: Final = 8  # The most recently used versions in which unchanged content is looked for.
 
 
 @handles(Cache._serve)
@@ -102,7 +100,7 @@ async def fetch(
         await asyncio.to_thread(cache.set_withdrawn, stored.directory, is_withdrawn=False)
     elif number is None:  # The caller falls back to the cache, and warns that a newer version may exist.
         raise UnavailableError("No tracker with a quorum is reachable.", code="cluster-unavailable")
-    return (stored.directory / FILES).as_posix()
+    return stored.files_root.as_posix()
 
 
 async def _choose_version(
@@ -138,7 +136,7 @@ async def _prepare(
     sources = await _compare_with_history(host, cache, version, cached) if cached and not is_offline else []
     # The caller can use an earlier version meanwhile.
     is_impatient = bool(cached) and not is_pinned and (is_offline or not version.seeders)
-    return sources[-SOURCES_MAX:], timings.unavailable_seconds if is_impatient else timings.give_up_seconds
+    return sources, timings.unavailable_seconds if is_impatient else timings.give_up_seconds
 
 
 async def _compare_with_history(

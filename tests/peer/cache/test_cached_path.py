@@ -80,6 +80,7 @@ async def test_an_interrupted_download_is_not_returned_and_resumes(devices: Devi
     await ben.restart()
     await fails("peer-stopped", call)
     assert await cached_numbers(ben) == set()
+    assert await ben.call(lambda client: client.cache.unfinished_bytes()) > 3 * MIB
     await ana.limit(upload=0)
     before = await uploaded_bytes(ana)
     assert read(await cached(ben, "boats/model@1")) == read(model)

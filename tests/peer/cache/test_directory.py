@@ -209,6 +209,45 @@ async def test_a_full_disk_evicts_what_is_not_protected(
     assert 3 in await cached_numbers(ben)
 
 
+@needs_root
+@pytest.mark.parametrize("kept_by", ["nothing", "a request by number"])
+async def test_a_full_disk_evicts_versions_of_the_last_day(
+    devices: Devices, tmp_path: Path, small_disk: Path, kept_by: str
+) -> None:
+    ana, ben = await devices.add("ana"), await devices.add("ben")
+    use_cache(small_disk, ben)
+
+    async def follow(size_bytes: int) -> Path:
+        await ana.share(write(tmp_path / "model", weights=os.urandom(size_bytes)), replace=True)
+        return await cached(ben, "boats/model")
+
+    await follow(MIB)
+    if kept_by != "nothing":
+        await cached(ben, "boats/model@1")
+    for _ in range(5):
+        newest = await follow(5 * MIB)
+        assert read(newest) == read(tmp_path / "model")
+    assert await cached_numbers(ben) == ({4, 5, 6} if kept_by == "nothing" else {1, 4, 5, 6})
+
+    # Only the two most recent versions could make space for this one.
+    with pytest.warns(UserWarning, match="does not fit"):
+        assert await follow(12 * MIB) == newest
+    assert {5, 6} <= await cached_numbers(ben)
+
+
+@needs_root
+async def test_a_rollback_needs_no_space(devices: Devices, tmp_path: Path, small_disk: Path) -> None:
+    ana, ben = await devices.add("ana"), await devices.add("ben")
+    use_cache(small_disk, ben)
+    paths = []
+    for _ in range(2):
+        await ana.share(write(tmp_path / "model", weights=os.urandom(8 * MIB)), replace=True)
+        paths.append(await cached(ben, "boats/model"))
+    await ana.restore("boats/model@1")
+    assert await cached(ben, "boats/model") == paths[0]
+    assert await cached_numbers(ben) == {1, 2, 3}
+
+
 async def test_a_file_is_no_cache(devices: Devices, tmp_path: Path) -> None:
     ana = await devices.add("ana")
     await ana.share(write(tmp_path / "model", weights="1"))

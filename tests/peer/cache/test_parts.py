@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import os
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from testkit.files import read, write
 from testkit.peers.cached import MIB, cached, overwrite, uploaded_bytes
 from testkit.peers.devices import Device, Devices, fails
+from trimaran import version_cache
 
 
 @pytest.fixture
@@ -74,3 +76,22 @@ async def test_wrong_parts_are_rejected(ana: Device) -> None:
         await cached(ana, "boats/model")
     await ana.call(lambda client: client.cache.clear(in_use=True))
     await fails("no-such-path", cached(ana, "boats/model", include=["*.gguf"]))
+
+
+async def test_a_hit_on_one_file_examines_only_that_file(
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ana = await devices.add("ana")
+    await ana.share(write(tmp_path / "samples", {f"{number} [x].txt": "sample" for number in range(20)}))
+    root = await cached(ana, "boats/samples")
+    await cached(ana, "boats/samples@1/0 [x].txt")
+
+    examined = Mock(wraps=version_cache.link_status)
+    monkeypatch.setattr(version_cache, "link_status", examined)
+    for shared in ("boats/samples@1/7 [x].txt", "boats/samples/7 [x].txt"):
+        assert await cached(ana, shared) == root / "7 [x].txt"
+    paths = {Path(call.args[0]) for call in examined.call_args_list}
+    assert {path.name for path in paths if path.parent == root} == {"7 [x].txt"}
+
+    overwrite(root / "7 [x].txt", b"damage")
+    assert (await cached(ana, "boats/samples@1/7 [x].txt")).read_text() == "sample"

@@ -1,17 +1,56 @@
 from __future__ import annotations
 
+import warnings
+
 from cyclopts import App
 
+from trimaran.cached_paths import Caller, find_or_fetch
 from trimaran.formatting import format_count, format_size, format_time
 from trimaran.hints import command_line
+from trimaran.rpc.cache import Cache
+from trimaran.settings import key_in_environment
+from trimaran_cli.commands.common.arguments import Patterns, SharedName
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
+from trimaran_cli.progress import ProgressDisplay
 
-app = App(name="cache", help="List and remove the versions that Python programs have cached.")
+app = App(name="cache", help="Download, list and remove the versions that servers load from the cache.")
+
+
+@app.command
+def path(shared: SharedName, /, *, include: Patterns = (), common: CommonOptions = DEFAULTS) -> None:
+    """Print the read-only directory of a version, after downloading it unless it is cached.
+
+    This is `trimaran.cached_path` for servers that take a path. Name GROUP/NAME for the current version, GROUP/NAME@N for another, or add /PATH for a part. The directory stays for at least a day. To serve the cache to the group, run `start` first.
+
+    If the current version is unavailable, the newest cached one is printed with a warning.
+
+    For example:
+
+        trimaran cache path crew/model
+        trimaran cache path crew/model@3 --include '*.safetensors'
+
+    Args:
+        include: Download only these files of a folder, as in a .gitignore. May be repeated.
+    """
+    key, out = key_in_environment(), common.output
+
+    def connect() -> Cache:
+        if not key:
+            return common.client.cache
+        common.client.account.use_key(key)
+        return common.reloaded().client.cache
+
+    with warnings.catch_warnings(record=True) as caught, ProgressDisplay(out) as display:
+        warnings.simplefilter("always", UserWarning)
+        found = find_or_fetch(Caller(common, key, connect, None), shared, include, display.update)
+    messages = [str(warning.message) for warning in caught if warning.category is UserWarning]
+    out.result({"path": found.as_posix(), "warnings": messages}, str(found))
+    out.text_note(*messages)
 
 
 @app.command(name="list")
 def list_versions(*, common: CommonOptions = DEFAULTS) -> None:
-    """List the versions that `trimaran.cached_path` has downloaded.
+    """List the versions that `cache path` or `trimaran.cached_path` has downloaded, and the size of unfinished downloads.
 
     The cache is the directory of the setting `cache_dir`, or else `version-cache` in the home.
 
@@ -19,7 +58,8 @@ def list_versions(*, common: CommonOptions = DEFAULTS) -> None:
 
         trimaran cache list
     """
-    versions = common.client.cache.list()
+    cache = common.client.cache
+    versions = cache.list()
     rows = [
         (
             f"{version.group}/{version.name}@{version.version}",
@@ -28,7 +68,8 @@ def list_versions(*, common: CommonOptions = DEFAULTS) -> None:
         )
         for version in versions
     ]
-    common.output.result_table(versions, ("NAME", "SIZE", "LAST USED"), rows, empty="The cache is empty.")
+    common.output.result_table(versions, ("NAME", "SIZE", "LAST USED"), rows, empty="No version is cached.")
+    _note_unfinished(cache, common)
 
 
 @app.command
@@ -49,4 +90,13 @@ def clear(*, in_use: bool = False, common: CommonOptions = DEFAULTS) -> None:
         common.output.text_note(
             f"Kept {format_count(len(kept), 'version')} used in the last day. "
             f"To remove all: {command_line('cache clear', in_use=True)}"
+        )
+    _note_unfinished(cache, common)
+
+
+def _note_unfinished(cache: Cache, common: CommonOptions) -> None:
+    if size_bytes := cache.unfinished_bytes():
+        common.output.note(
+            f"Unfinished downloads take {format_size(size_bytes)}. A repeated request continues them. "
+            f"To remove everything: {command_line('cache clear', in_use=True)}"
         )
