@@ -99,7 +99,7 @@ class History:
                         taken.append(row)
             with self._store.database.transaction():
                 # A snapshot must not bring back content that was withdrawn while it was copied.
-                served = self._index.statuses(copy.group, (row.content for row in taken))
+                served = self._index.served_in_share(copy, (row.content for row in taken))
                 self._index.put_trash(row for row in taken if row.content in served or not version)
             return {row.path for row in taken}
         return set()

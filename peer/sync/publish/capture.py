@@ -7,6 +7,7 @@ import time
 from collections.abc import Callable, Container
 from dataclasses import dataclass
 from functools import partial
+from itertools import chain
 from typing import Final
 
 from peer.home.records import WorkingCopy
@@ -23,6 +24,7 @@ from trimaran.tasks import TaskSet
 FOREGROUND_BYTES_MAX: Final = 64 << 20  # A publish waits for this much, and for one batch of files at most.
 SMALL_SHARE_BYTES_MAX: Final = FOREGROUND_BYTES_MAX
 FILES_MAX: Final = ENTRIES_MAX // 2  # One version may take half of the store's entries, as of its bytes.
+BATCHED_FILE_BYTES_MAX: Final = 1 << 20
 # The pause after each new chunk in the background, which limits it to about 30 MB/s.
 PAUSE_SECONDS: Final = 0.002
 # The pause while the store has served a transfer within this time. Capturing then almost stops.
@@ -98,7 +100,11 @@ class Capturer:
                 time.sleep(BUSY_PAUSE_SECONDS if is_busy else PAUSE_SECONDS)
 
         smallest = _smallest(rows, self._history.file_bytes_max())
-        for batch in batched(smallest[:FILES_MAX], BATCH_FILES):
+        # A batch loses the files that are replaced before it ends, so a large file is a batch of its own.
+        small = [
+            item for item in smallest[:FILES_MAX] if item[1].signature.size_bytes <= BATCHED_FILE_BYTES_MAX
+        ]
+        for batch in chain(batched(small, BATCH_FILES), batched(smallest[len(small) : FILES_MAX], 1)):
             self._capture_new(copy, dict(batch), version, pause)
 
     def _capture_new(self, copy: WorkingCopy, files: dict[str, Row], version: int, on_read: OnRead) -> None:
