@@ -163,19 +163,19 @@ class StoredVersion(NamedTuple):
                     intact.append(replace(file, mtime_ns=status.st_mtime_ns))
         return intact
 
-    def verify(self, on_read: Callable[[int], object]) -> list[Path]:
-        """Hash every file, and return those that are missing or damaged. The next hit repairs them. Raises OSError."""
-        damaged = []
-        for file in self.record.files():
-            path = self.files_root / file.path
-            with suppress(FileNotFoundError, NotADirectoryError), path.open("rb") as opened:
-                is_same_size = link_status(path).st_size == file.size_bytes
-                if is_same_size and chunk_file(opened, file.size_bytes, on_read).file_hash == file.file_hash:
-                    continue
-            damaged.append(path)
-            with suppress(OSError):  # A new time makes the next hit hash the file.
-                os.utime(path)
-        return damaged
+
+def damaged_files(files: Mapping[Path, CachedFile], on_read: Callable[[int], object]) -> list[Path]:
+    """Hash cached files, and return those that are missing, damaged or unreadable. The next hit repairs them."""
+    damaged = []
+    for path, file in files.items():
+        with suppress(OSError), path.open("rb") as opened:
+            is_same_size = link_status(path).st_size == file.size_bytes
+            if is_same_size and chunk_file(opened, file.size_bytes, on_read).file_hash == file.file_hash:
+                continue
+        damaged.append(path)
+        with suppress(OSError):  # A new time makes the next hit hash the file.
+            os.utime(path)
+    return damaged
 
 
 def _content_directory(directory: Path, record: VersionRecord) -> Path:

@@ -56,6 +56,8 @@ async def test_the_parts_of_both_versions_are_in_one_directory(devices: Devices,
     weights = await cached(ben, "boats/model@1/weights")
     assert await cached(ben, "boats/model@3/weights") == weights
     assert not (weights.parent / "tokens").exists()
+    await cached(ben, "boats/model@3/tokens")
+    assert (await ben.verify("boats/model")).done_bytes == 7
     for number in (3, 1, 3):
         assert read(await cached(ben, f"boats/model@{number}")) == read(weights.parent) == GOOD
 
