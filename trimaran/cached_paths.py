@@ -38,6 +38,7 @@ from trimaran.version_cache import UNKNOWN_PIN, StoredVersion, VersionCache
 SERVE_DELAY_SECONDS: Final = 1.0  # A script that ends sooner after a hit starts no daemon.
 SERVE_INTERVAL_SECONDS: Final = 60.0  # Repeated hits on one version contact the daemon at most this often.
 WATCH_SECONDS: Final = 2.0  # How often a program checks whether the daemon was killed.
+RESTART_PAUSE_SECONDS_MAX: Final = 600.0
 # Errors that say nothing against the cached versions, in addition to those of an outage or a full disk.
 _LOCAL_ERROR_CODES: Final = ("home-unusable", "home-in-use", "cache-read-only")
 _NO_LOGIN: Final = "Without a login or TRIMARAN_KEY, nothing can be downloaded."
@@ -165,7 +166,7 @@ def _serve_in_background(
         return
     _contacted_at[key] = time.monotonic()
 
-    def serve() -> bool:
+    def serve() -> None:
         try:
             cache = connect()
             keep_daemon_for_cache(home)
@@ -174,8 +175,6 @@ def _serve_in_background(
             # The program has its files, so only a mistake in the settings is worth a word.
             if isinstance(error, TrimaranError) and error.code == "cannot-listen":
                 warnings.warn(f"The cache is not served to other devices. {error.message}", stacklevel=1)
-            return False
-        return True
 
     def serve_and_watch() -> None:
         serve()
@@ -189,8 +188,23 @@ def _serve_in_background(
         timer.start()
 
 
-def _restart_when_killed(home: Path, serve: Callable[[], bool]) -> None:
-    """Call `serve` whenever an on-demand daemon has died with unfinished work. Return when it was stopped on purpose."""
-    while os.path.exists(home / RESUME):
-        has_failed = lock_holder(home) is None and os.path.exists(home / RESUME) and not serve()
-        time.sleep(SERVE_INTERVAL_SECONDS if has_failed else WATCH_SECONDS)
+def _restart_when_killed(home: Path, serve: Callable[[], None]) -> None:
+    """Call `serve` whenever an on-demand daemon has died with unfinished work. Return after `stop` or `logout`.
+
+    The pause after a restart doubles while they follow each other closely, as when the daemon keeps lacking memory.
+    """
+    pause_seconds, restarted_at = WATCH_SECONDS, -math.inf
+    while True:
+        has_ended = (
+            lock_holder(home) is None
+        )  # This comes first, because `stop` removes the marker before the daemon.
+        if not (os.path.exists(home / RESUME) and os.path.exists(home / SIGN_IN_FILE)):
+            return
+        if has_ended:
+            is_repeated = time.monotonic() - restarted_at < pause_seconds + SERVE_INTERVAL_SECONDS
+            pause_seconds = (
+                min(2 * pause_seconds, RESTART_PAUSE_SECONDS_MAX) if is_repeated else WATCH_SECONDS
+            )
+            serve()
+            restarted_at = time.monotonic()
+        time.sleep(pause_seconds if has_ended else WATCH_SECONDS)

@@ -48,9 +48,12 @@ for _ in range(100):
     os.wait()
 """
 SERVER = """
-import sys, threading, trimaran
+import threading, time, trimaran
 
-print((trimaran.cached_path("crew/model") / "weights").read_text(), flush=True)
+weights = (trimaran.cached_path("crew/model") / "weights").read_text()
+while not trimaran.cached_paths._watchers:  # The call's last contact with the daemon follows in the background.
+    time.sleep(0.01)
+print(weights, flush=True)
 while threading.active_count() > 1:
     threading.enumerate()[-1].join()
 """
@@ -133,6 +136,28 @@ def test_a_program_restarts_a_killed_daemon_but_not_a_stopped_one(
         server.stop()
         wait_until(lambda: not program.is_alive, HANG_SECONDS, "the end of the library's threads")
     assert lock_holder(server.home) is None
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("ended_by", ["logout", "key revoke"])
+def test_a_program_does_not_renew_a_login_that_was_ended(
+    deployment: Deployment, server: Device, ended_by: str
+) -> None:
+    with running(server, "-c", SERVER) as program:
+        wait_until(lambda: "first" in program.output(), HANG_SECONDS, "the model", [program])
+        if ended_by == "logout":
+            server.cli.answer("logout")
+        else:
+            deployment.owner.cli.answer("key", "revoke", "crew", "server", "--yes")
+        wait_until(lambda: not program.is_alive, 3 * HANG_SECONDS, "the end of the library's threads")
+
+
+def test_the_daemon_loads_no_library_from_the_working_directory(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(write_files(tmp_path / "downloads", {"libc.so.6": "planted"}))
+    monkeypatch.setenv("LD_LIBRARY_PATH", "/usr/local/cuda/lib64:")
+    assert trimaran.connect(tmp_path / "home").account.saved().user is None
 
 
 def test_the_lock_of_a_dead_client_blocks_no_start(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
