@@ -3,6 +3,7 @@ from __future__ import annotations
 from typing import Annotated
 
 from msgspec import Meta
+from msgspec.structs import force_setattr
 
 from state_machine import limits
 from state_machine.schema.fields import (
@@ -30,15 +31,20 @@ ExpectedVersionId = Annotated[
     Number | None, Meta(description="The current version, for an automatic removal")
 ]
 RemovedFileId = Annotated[Number | None, Meta(description="Chooses among removed files with the same name")]
+# A device of release 1.0 or 1.1 may list every version of a history, including those of access keys.
+RedundantStamps = Annotated[
+    tuple[Stamp, ...], Meta(max_length=limits.HISTORY_PER_FILE_MAX + limits.KEY_HISTORY_PER_FILE_MAX)
+]
 
 
-@Route("PUT", "/v1/groups/{group}/files/{name}", allows_keys=True)
+@Route("PUT", "/v1/groups/{group}/files/{name}", allows_keys=True, body_bytes_max=96 << 10)
 class PublishVersion(Command, Operation[FileResponse], tag="version.publish"):
     """Share a new file, or with `replace` publish a new version of a file.
 
     A nonzero `parent_id` makes the request a compare-and-set: it is rejected unless `parent_id` is the
     `version_id` of the current version. Versions that a file watcher published (`is_automatic`) are pruned by age.
-    For 30 days, that applies to the versions of a folder only if their author lists them in `redundant_stamps`.
+    For 30 days, that applies to the versions of a folder only if their author lists them in `redundant_stamps`,
+    newest first. Only the first 1,000 are used.
     `machine` is the id of the publisher's device. A replica on that device is never sufficient as the only
     replica of the version. `editors` applies only if the request creates the file. `is_restore` marks a version
     that brings back earlier content, and affects only how the history is displayed.
@@ -73,8 +79,14 @@ class PublishVersion(Command, Operation[FileResponse], tag="version.publish"):
     editors: FILE_EDITORS = "owner"
     lineage: Lineage | None = None
     withdrawn_revision: Annotated[int | None, InRequest(Number | None)] = None
-    redundant_stamps: Annotated[tuple[Stamp, ...], Meta(max_length=limits.HISTORY_PER_FILE_MAX)] = ()
+    redundant_stamps: Annotated[
+        tuple[Stamp, ...], Meta(max_length=limits.REDUNDANT_STAMPS_MAX), InRequest(RedundantStamps)
+    ] = ()
     is_restore: bool = False
+
+    def __post_init__(self) -> None:
+        # Trackers of release 1.0 and 1.1 cannot decode a longer list. An omitted version is only pruned later.
+        force_setattr(self, "redundant_stamps", self.redundant_stamps[: limits.REDUNDANT_STAMPS_MAX])
 
 
 @Route("POST", "/v1/groups/{group}/files/{name}/versions", allows_keys=True)

@@ -11,6 +11,13 @@ from golden_files import GOLDEN_DIRECTORY, RELEASED_DIRECTORIES
 # Names that have changed in the source, but are not part of any format: classes, and the fields of arrays. Each key
 # is a text in the files of a release, and the value replaces it before the comparison.
 RENAMED: dict[str, str] = {"links._Saved": "SavedLinks"}
+# Limits of requests that trackers have raised, and that this release's clients still keep to. The comparison does not
+# accept that by itself, because a longer list in the log or in a frame would be rejected by an earlier release.
+RAISED_IN_REQUESTS: dict[str, str] = {
+    f"redundant_stamps: [int(ge=0, le={2**63 - 1}), ...](max_length=1000)": (
+        f"redundant_stamps: [int(ge=0, le={2**63 - 1}), ...](max_length=3000)"
+    )
+}
 # Content is identified by hashes, so these samples may not even grow.
 IMMUTABLE = (
     "chunk_boundaries.txt",
@@ -72,8 +79,9 @@ def test_the_types_only_add_to_those_of_a_release(release: Path) -> None:
     problems = []
     for file in sorted(release.glob("*_types.txt")):
         released = file.read_text(encoding="utf-8")
-        for old_name, new_name in RENAMED.items():
-            released = released.replace(old_name, new_name)
+        replacements = RENAMED | RAISED_IN_REQUESTS if file.name == "http_types.txt" else RENAMED
+        for old_text, new_text in replacements.items():
+            released = released.replace(old_text, new_text)
         current = (GOLDEN_DIRECTORY / file.name).read_text(encoding="utf-8")
         problems += [f"{file.name}: {problem}" for problem in incompatible_changes(released, current)]
     assert problems == []

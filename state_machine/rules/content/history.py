@@ -14,14 +14,19 @@ from __future__ import annotations
 
 from collections import Counter
 from itertools import pairwise
+from typing import Final
 
 from msgspec.structs import replace
 
 from state_machine import limits
+from state_machine.cluster_version import CLUSTER_VERSION_1_2
 from state_machine.errors import Error, RuleError
 from state_machine.limits import DAY_MS, HOUR_MS
+from state_machine.schema.names import is_key_user
 from state_machine.state.rows import File, author_key, file_key, swarm_key
 from state_machine.state.state import State
+
+_KEY_VERSIONS_PER_DAY_BEFORE_1_2: Final = 10
 
 
 def last_version_number(state: State, group: str, name: str) -> int:
@@ -86,26 +91,42 @@ def _plan_eviction(
     author, prunable_numbers = new.shared_by, {version.number for version in prunable}
     protected = [version for version in listed if version.number not in prunable_numbers]
     own = [version for version in protected if version.shared_by == author]
-    has_too_many = len(own) >= limits.HISTORY_PER_FILE_AND_MEMBER_MAX
+    has_key_limits = _has_key_limits(state, author)
+    if has_key_limits:
+        file_max, author_max = limits.KEY_HISTORY_PER_FILE_MAX, limits.HISTORY_PER_FILE_AND_KEY_MAX
+    else:
+        file_max, author_max = limits.HISTORY_PER_FILE_MAX, limits.HISTORY_PER_FILE_AND_MEMBER_MAX
+    listed_counts = Counter(version.shared_by for version in listed)
+    # Access keys compete for space only with other keys, and members only with other members.
+    competitors = {user for user in listed_counts if _has_key_limits(state, user) == has_key_limits}
+
+    has_too_many = len(own) >= author_max
     is_author_full = (
         has_too_many
+        # The prunable versions of a key count too. Otherwise a thief could take the space of all keys with
+        # them, and then exchange them for protected ones.
+        or (has_key_limits and listed_counts[author] >= author_max)
         or state.version_counts.get(author_key(group, author), 0) >= limits.HISTORY_PER_GROUP_AND_MEMBER_MAX
     )
-    is_file_full = len(listed) >= limits.HISTORY_PER_FILE_MAX and not is_author_full
+    is_file_full = sum(listed_counts[user] for user in competitors) >= file_max and not is_author_full
     is_group_full = state.version_counts.get(group, 0) >= limits.HISTORY_PER_GROUP_MAX
     if not (is_author_full or is_file_full or is_group_full):
         return None
-    if not has_too_many and (
-        evicted := _automatic_version_to_evict(prunable, author, of_any_author=is_file_full)
-    ):
+
+    # These are the authors whose automatic versions, and whose expired versions, may be evicted.
+    automatic_authors = competitors if is_file_full else {author}
+    if manages and not is_author_full:
+        expired_authors = competitors if is_file_full else set(listed_counts)
+    else:
+        expired_authors = {author}
+    if not has_too_many and (evicted := _automatic_version_to_evict(prunable, author, automatic_authors)):
         return evicted
-    may_evict_others = manages and not is_author_full
     # A version's age counts from its replacement. Using the later of the two times tolerates one slow clock.
     expired = [
         version
         for version, successor in pairwise(protected)
         if new.shared_ms - max(version.shared_ms, successor.shared_ms) > limits.HISTORY_RETENTION_MS
-        and (may_evict_others or version.shared_by == author)
+        and version.shared_by in expired_authors
     ]
     if expired:
         _check_key_eviction_rate(state, own, new)
@@ -113,29 +134,28 @@ def _plan_eviction(
     # Skipping versions protects them, which can put a member over the limit. The excess must not block a publish.
     counts = Counter(version.shared_by for version in protected)
     candidates = [
-        version
-        for version in protected[:-1]
-        if new.is_automatic or counts[version.shared_by] > limits.HISTORY_PER_FILE_AND_MEMBER_MAX
+        version for version in protected[:-1] if new.is_automatic or counts[version.shared_by] > author_max
     ]
-    if evicted := _automatic_version_to_evict(candidates, author, of_any_author=is_file_full):
+    if evicted := _automatic_version_to_evict(candidates, author, automatic_authors):
         _check_key_eviction_rate(state, own, new)
         return evicted
-    removable = [version for version in protected[:-1] if may_evict_others or version.shared_by == author]
+    removable = [version for version in protected[:-1] if version.shared_by in expired_authors]
     raise RuleError(
         Error.HISTORY_FULL, group=group, name=name, removable=removable[0].number if removable else 0
     )
 
 
-def _automatic_version_to_evict(versions: list[File], author: str, *, of_any_author: bool) -> File | None:
-    """Return the oldest file watcher version of the member who has the most, so that two-way sync can go on.
+def _has_key_limits(state: State, user: str) -> bool:
+    """Return whether a user's versions count towards the limits for access keys. The key may have been revoked."""
+    return state.cluster_version >= CLUSTER_VERSION_1_2 and is_key_user(user)
+
+
+def _automatic_version_to_evict(versions: list[File], author: str, members: set[str]) -> File | None:
+    """Return the oldest file watcher version of the one of `members` who has the most, so that two-way sync can go on.
 
     This is max-min fairness: `author` evicts the versions of others only while they have more than `author`.
     """
-    candidates = [
-        version
-        for version in versions
-        if version.is_automatic and (of_any_author or version.shared_by == author)
-    ]
+    candidates = [version for version in versions if version.is_automatic and version.shared_by in members]
     counts = Counter(version.shared_by for version in candidates)
     largest = max(counts, key=lambda member: (counts[member], member == author, member), default=None)
     return next((version for version in candidates if version.shared_by == largest), None)
@@ -147,7 +167,9 @@ def _check_key_eviction_rate(state: State, own: list[File], new: File) -> None:
     `own` are the author's versions of the file.
     """
     today = sum(new.shared_ms - version.shared_ms < DAY_MS for version in own)
-    if state.access_key(new.shared_by) is not None and today >= limits.KEY_VERSIONS_PER_DAY_MAX:
+    is_upgraded = state.cluster_version >= CLUSTER_VERSION_1_2
+    daily_max = limits.KEY_VERSIONS_PER_DAY_MAX if is_upgraded else _KEY_VERSIONS_PER_DAY_BEFORE_1_2
+    if state.access_key(new.shared_by) is not None and today >= daily_max:
         raise RuleError(Error.TOO_MANY_KEY_VERSIONS, count=today)
 
 
