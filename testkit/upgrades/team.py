@@ -122,16 +122,20 @@ class Server:
 
     def __init__(self, data_dir: Path, installation: Installation) -> None:
         self.data_dir = data_dir
-        self.process = self._start(installation)
+        self.start(installation)
 
     def upgrade(self, installation: Installation) -> None:
-        assert self.process.stop(WAIT_SECONDS_MAX) == 0
-        self.process = self._start(installation)
+        self.stop()
+        self.start(installation)
 
-    def _start(self, installation: Installation) -> Process:
+    def stop(self) -> None:
+        assert self.process.stop(WAIT_SECONDS_MAX) == 0
+
+    def start(self, installation: Installation) -> None:
+        self.installation = installation
         command = [installation.command, "tracker", "run", "--data-dir", str(self.data_dir), "--json"]
         environment = environment_for(self.data_dir.with_name("operator-home"))
-        return Process(command, self.data_dir.with_suffix(".log"), environment=environment)
+        self.process = Process(command, self.data_dir.with_suffix(".log"), environment=environment)
 
 
 class Team:
@@ -199,7 +203,7 @@ class Team:
         ana.answer("replica", "add", "crew", self.replica)
         self.model = random_file(ana.directory / "model.bin", 300_000)
         ana.answer("share", self.model, "--group", "crew")
-        self._link = ana.answer("link", "create", "crew/model.bin")["url"]
+        self.link = ana.answer("link", "create", "crew/model.bin")["url"]
 
         ana.work.mkdir()
         random_file(ana.work / "large.bin", LARGE_FILE_BYTES)
@@ -286,7 +290,7 @@ class Team:
                 f"the upgrade has changed {name}: {self._before[name]} -> {value}"
             )
         assert not (ben.work / "private.scratch").exists()
-        with urllib.request.urlopen(self._link, timeout=WAIT_SECONDS_MAX) as response:
+        with urllib.request.urlopen(self.link, timeout=WAIT_SECONDS_MAX) as response:
             assert response.read() == self.model.read_bytes()
         assert Path(robot.python(_READ_CACHED_FILE)) == self._cached_file
         assert (
