@@ -181,7 +181,7 @@ def test_going_back_loses_what_the_guide_says(
             assert job.run("ls", "crew", TRIMARAN_KEY=keys[name]).returncode == EXIT_NOT_LOGGED_IN
         job.answer("ls", "crew", TRIMARAN_KEY=keys["old"])
 
-        # A synced folder returns by itself, and a share from `share` does not.
+        # A synced folder returns automatically, and a share from `share` does not.
         wait_for("the new synced folder", lambda: ana.run("log", "crew/new").returncode == 0)
         ana.answer("log", "crew/deleted")
         assert ana.run("log", "crew/note").returncode != 0
