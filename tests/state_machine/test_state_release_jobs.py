@@ -171,6 +171,17 @@ def test_a_thief_who_goes_unnoticed_evicts_few_versions_a_day_and_blocks_no_othe
     assert share.count("ann") == 1
 
 
+def test_a_thief_evicts_no_automatic_version_of_another_key(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "KEY_HISTORY_PER_FILE_MAX", 8)
+    share = Share()
+    syncing, stolen = share.create_key("syncing"), share.create_key("stolen")
+    for _ in range(6):
+        share.publish(syncing, is_automatic=True)
+    for is_automatic in (False, True) * 5:
+        share.try_publish(stolen, is_automatic=is_automatic)
+    assert share.count(syncing) == 6
+
+
 def test_members_and_keys_do_not_take_each_others_space(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "HISTORY_PER_FILE_MAX", 5)
     monkeypatch.setattr(limits, "KEY_HISTORY_PER_FILE_MAX", 8)

@@ -114,7 +114,7 @@ def _plan_eviction(
         return None
 
     # These are the authors whose automatic versions, and whose expired versions, may be evicted.
-    automatic_authors = competitors if is_file_full else {author}
+    automatic_authors = competitors if is_file_full and not has_key_limits else {author}
     if manages and not is_author_full:
         expired_authors = competitors if is_file_full else set(listed_counts)
     else:
