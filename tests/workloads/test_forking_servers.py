@@ -156,7 +156,7 @@ def test_the_daemon_loads_no_library_from_the_working_directory(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(write_files(tmp_path / "downloads", {"libc.so.6": "planted"}))
-    monkeypatch.setenv("LD_LIBRARY_PATH", "/usr/local/cuda/lib64:")
+    monkeypatch.setenv("LD_LIBRARY_PATH", "/usr/local/cuda/lib64;.:")
     assert trimaran.connect(tmp_path / "home").account.saved().user is None
 
 

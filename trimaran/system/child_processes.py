@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import hashlib
 import os
+import re
 import site
 import subprocess
 import sys
@@ -61,7 +62,10 @@ def child_options(environment: Mapping[str, str] | None = None) -> ChildOptions:
     variables.update(environment or {})
     # The dynamic loader takes an empty entry for the working directory, in which `start_detached` begins.
     for name in variables.keys() & {"LD_LIBRARY_PATH", "DYLD_LIBRARY_PATH"}:
-        variables[name] = os.pathsep.join(_absolute_entries(variables[name]))
+        entries = re.split("[:;]", variables[name])
+        variables[name] = ":".join(
+            entry for entry in entries if entry.startswith(("/", "$ORIGIN", "${ORIGIN}"))
+        )
     if python_path := variables.get("PYTHONPATH"):
         # Python searches PYTHONPATH before the installed packages. To reverse that, the child's PYTHONPATH
         # starts with the installed locations. Other entries of our `sys.path`, such as the directory of a
@@ -72,13 +76,9 @@ def child_options(environment: Mapping[str, str] | None = None) -> ChildOptions:
             site.getusersitepackages(),
         )
         installed = [entry for entry in sys.path if entry == package_root or entry.startswith(libraries)]
-        absolute = _absolute_entries(python_path)
+        absolute = [entry for entry in python_path.split(os.pathsep) if Path(entry).is_absolute()]
         variables["PYTHONPATH"] = os.pathsep.join(dict.fromkeys([*installed, package_root, *absolute]))
     return ChildOptions(cwd=_DIRECTORY, env=variables, start_new_session=True, creationflags=_CREATION_FLAGS)
-
-
-def _absolute_entries(search_path: str) -> list[str]:
-    return [entry for entry in search_path.split(os.pathsep) if Path(entry).is_absolute()]
 
 
 def environment_digest() -> str:

@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Container
+from collections.abc import Callable, Container, Iterable, Iterator
 from dataclasses import dataclass
 from functools import partial
-from itertools import chain
 from typing import Final
 
 from peer.home.records import WorkingCopy
@@ -17,14 +16,13 @@ from peer.storage.history import BATCH_FILES, History
 from peer.storage.index import Row, RowChanges, disk_bytes
 from peer.storage.store import Store
 from peer.storage.threads import Author, FileThreads, OnRead
-from trimaran.batching import batched
 from trimaran.formatting import format_size
 from trimaran.tasks import TaskSet
 
 FOREGROUND_BYTES_MAX: Final = 64 << 20  # A publish waits for this much, and for one batch of files at most.
 SMALL_SHARE_BYTES_MAX: Final = FOREGROUND_BYTES_MAX
 FILES_MAX: Final = ENTRIES_MAX // 2  # One version may take half of the store's entries, as of its bytes.
-BATCHED_FILE_BYTES_MAX: Final = 1 << 20
+BATCH_BYTES_MAX: Final = 2 << 20
 # The pause after each new chunk in the background, which limits it to about 30 MB/s.
 PAUSE_SECONDS: Final = 0.002
 # The pause while the store has served a transfer within this time. Capturing then almost stops.
@@ -100,12 +98,8 @@ class Capturer:
                 time.sleep(BUSY_PAUSE_SECONDS if is_busy else PAUSE_SECONDS)
 
         smallest = _smallest(rows, self._history.file_bytes_max())
-        # A batch loses the files that are replaced before it ends, so a large file is a batch of its own.
-        small = [
-            item for item in smallest[:FILES_MAX] if item[1].signature.size_bytes <= BATCHED_FILE_BYTES_MAX
-        ]
-        for batch in chain(batched(small, BATCH_FILES), batched(smallest[len(small) : FILES_MAX], 1)):
-            self._capture_new(copy, dict(batch), version, pause)
+        for batch in _batches(smallest[:FILES_MAX]):
+            self._capture_new(copy, batch, version, pause)
 
     def _capture_new(self, copy: WorkingCopy, files: dict[str, Row], version: int, on_read: OnRead) -> None:
         """Capture those of the files that have no snapshot yet. Blocks."""
@@ -113,6 +107,20 @@ class Capturer:
         taken = {(row.share_id, row.content) for row in known if row.is_snapshot}
         if new := {path: row for path, row in files.items() if (copy.share_id, row.content) not in taken}:
             self._history.capture(copy, new, version, on_read)
+
+
+def _batches(files: Iterable[tuple[str, Row]]) -> Iterator[dict[str, Row]]:
+    """Group files into short batches, because a batch loses the files that are replaced before it ends."""
+    batch: dict[str, Row] = {}
+    size_bytes = 0
+    for path, row in files:
+        size_bytes += row.signature.size_bytes
+        if batch and (len(batch) == BATCH_FILES or size_bytes > BATCH_BYTES_MAX):
+            yield batch
+            batch, size_bytes = {}, row.signature.size_bytes
+        batch[path] = row
+    if batch:
+        yield batch
 
 
 def _with_content(rows: RowChanges) -> list[tuple[str, Row]]:
