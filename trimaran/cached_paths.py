@@ -56,8 +56,8 @@ class Caller(NamedTuple):
     key: str  # An access key with which the home may not have logged in yet, or "".
     # Both may need a tracker, so they are never waited for if the disk can answer. The second outlasts a closed client.
     connect: Callable[[], Cache]
-    # This is None for a command, which ends at once and leaves the path to another program.
-    connect_in_background: Callable[[], Cache] | None
+    connect_in_background: Callable[[], Cache]
+    is_command: bool = False  # A command ends at once, and leaves the path to another program.
 
 
 def find_or_fetch(
@@ -77,9 +77,9 @@ def find_or_fetch(
 
     def hand_over(files: Path) -> Path:
         # Such a program does not ask again, so it is not known when it moves to another version.
-        if number is not None or caller.connect_in_background is None:
-            VersionCache(root).pin(files.parent)
-        if has_login and caller.connect_in_background is not None:
+        if number is not None or caller.is_command:
+            VersionCache(root).protect(files.parent)
+        if has_login and not caller.is_command:
             _serve_in_background(caller.connect_in_background, home, group, files.parent)
         return _path_within(files, path, f"{group}/{typed_name}")
 
@@ -101,7 +101,7 @@ def find_or_fetch(
                 raise
             reason = _reason_for_fallback(error)
         else:
-            if caller.connect_in_background is not None:
+            if not caller.is_command:
                 keep_daemon_for_cache(home)
             return hand_over(files)
     found = hand_over(cached.files_root)

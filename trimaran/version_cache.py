@@ -7,7 +7,7 @@
     CACHE/SHARE/N-ID/files/           The content.
     CACHE/SHARE/N-ID/record           A `VersionRecord`. It is named `partial-record` while only a part is cached.
     CACHE/SHARE/N-ID/manifest/        The manifest and the chunk lists, with which any home can serve the version.
-    CACHE/SHARE/N-ID/pinned           Its time is that of the last request by number, or through `cache path`.
+    CACHE/SHARE/N-ID/protected        Its time is that of the last request by number, or through `cache path`.
 
 SHARE has a hash of GROUP/NAME, and each ID also depends on the cluster and the group's id. Only a daemon adds files
 (`peer/cache/`). It writes the record last, so a file that no record lists does not count. Any process may look a version
@@ -54,7 +54,7 @@ from trimaran.values import exact_pattern
 
 PROTECTED_SECONDS: Final = 86_400  # Only a full disk evicts a version this soon after a use.
 RECENT_VERSIONS: Final = 2  # A server that is switching to a version still needs the previous one.
-PIN_RENEWAL_SECONDS: Final = 60.0  # Repeated hits write the `PINNED` marker at most this often.
+MARKER_RENEWAL_SECONDS: Final = 60.0  # Repeated hits write the `PROTECTED` marker at most this often.
 LOCK_SECONDS_MAX: Final = 2.0  # The cache's lock is held for a moment, unless its holder is frozen.
 CACHE_DIRECTORY: Final = "version-cache"  # The default cache, in the home.
 CACHE_MARKER: Final = ".trimaran-cache"
@@ -63,7 +63,7 @@ LOCK: Final = "lock"
 FILES: Final = "files"
 RECORD: Final = "record"
 PARTIAL_RECORD: Final = "partial-record"  # Release 1.0 would take any `record` for that of a whole version.
-PINNED: Final = "pinned"
+PROTECTED: Final = "protected"
 WITHDRAWN: Final = "withdrawn"  # A marker beside the record. Only a pinned call returns such a version.
 # The pin in the records of release 1.0. Such a version belongs to the home in which the cache is.
 UNKNOWN_PIN: Final = ""
@@ -316,14 +316,14 @@ class VersionCache:
                     names = [child.name for child in found if child.is_dir(follow_symlinks=False)]
                 yield from (entry / name for name in fnmatch.filter(names, pattern))
 
-    def pin(self, content_directory: Path) -> None:
+    def protect(self, content_directory: Path) -> None:
         """Keep a full disk from evicting a version for a day, if this user writes the cache. Never raises."""
         with suppress(OSError):
-            is_due = _seconds_since_pin(content_directory) > PIN_RENEWAL_SECONDS
+            is_due = _seconds_since_protection(content_directory) > MARKER_RENEWAL_SECONDS
             if is_due and is_owned_by_user(content_directory.stat(), content_directory):
                 with self._locked_if_possible(is_shared=True):
-                    (content_directory / PINNED).unlink(missing_ok=True)
-                    create_file(content_directory / PINNED, 0o644).close()
+                    (content_directory / PROTECTED).unlink(missing_ok=True)
+                    create_file(content_directory / PROTECTED, 0o644).close()
 
     def unfinished_bytes(self) -> int:
         """Return the disk space that unfinished downloads take."""
@@ -360,7 +360,7 @@ class VersionCache:
     def free_space(self, lacking_bytes: int) -> bool:
         """Remove the least recently used versions until this much is freed, and return whether anything was removed.
 
-        A version stays if it was pinned in the last day. The `RECENT_VERSIONS` of each share go last, and only after a
+        A version stays if `protect` was called for it in the last day. The `RECENT_VERSIONS` of each share go last, and only after a
         day without a use. If the others are too small in total, they all stay, because callers can fall back to them.
         """
         older, recent, counts = [], [], Counter[Path]()
@@ -368,7 +368,7 @@ class VersionCache:
             counts[version.directory.parent] += 1
             if counts[version.directory.parent] <= RECENT_VERSIONS:
                 recent.append(version)
-            elif _seconds_since_pin(version.content_directory) >= PROTECTED_SECONDS:
+            elif _seconds_since_protection(version.content_directory) >= PROTECTED_SECONDS:
                 older.append(version)
         candidates = [*reversed(older), *filter(_is_expired, reversed(recent))]
         is_enough = sum(version.record.size_bytes for version in candidates) >= lacking_bytes
@@ -394,7 +394,9 @@ class VersionCache:
     def clear(self, *, in_use: bool) -> list[StoredVersion]:
         """Remove the versions that were not used in the last day, or with `in_use` all of them, and return them."""
         versions = VersionCache(self.root).versions()
-        for directory in list(self._subdirectories(None, "*")):
+        # A use of one version does not touch the directories of the others that have its content.
+        spared = {version.directory for version in versions if not (in_use or _is_expired(version))}
+        for directory in set(self._subdirectories(None, "*")) - spared:
             self._retire(directory, math.inf if in_use else time.time() - PROTECTED_SECONDS)
         self._delete_retired()
         return [
@@ -452,9 +454,9 @@ def _is_expired(version: StoredVersion) -> bool:
     return time.time() - version.used_at >= PROTECTED_SECONDS
 
 
-def _seconds_since_pin(content_directory: Path) -> float:
+def _seconds_since_protection(content_directory: Path) -> float:
     try:
-        return time.time() - link_status(content_directory / PINNED).st_mtime
+        return time.time() - link_status(content_directory / PROTECTED).st_mtime
     except FileNotFoundError:
         return math.inf
 

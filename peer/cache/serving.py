@@ -145,7 +145,6 @@ class ServedVersions:
     async def _scan(self) -> None:
         # A download may add a version during the scan, which is then newer than the listing.
         before, roots = dict(self._served), self._roots()
-        self._new_roots = set()
         versions, used_roots = await asyncio.to_thread(self._list_versions, roots, self._known)
         self._known = {version.directory: version for version in versions}
         changed = [served for path, served in before.items() if path not in self._known]
@@ -170,6 +169,8 @@ class ServedVersions:
                 await finish_in_thread(
                     self._store.database.put_setting, SETTING, msgspec.msgpack.encode(saved)
                 )
+        if not self._must_scan.is_set():  # Otherwise `watch` may have asked for one of them again.
+            self._new_roots.clear()
 
     def _list_versions(
         self, roots: Iterable[str], known: dict[Path, StoredVersion]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import signal
+import subprocess
 import sys
 import urllib.request
 from collections.abc import Iterator
@@ -18,7 +19,7 @@ from testkit.network.ports import free_ports
 from testkit.processes import Process, wait_until
 from testkit.waiting import HANG_SECONDS
 from trimaran.daemon.lifecycle import has_daemon
-from trimaran.home import BACKGROUND_LOG, RESUME, lock_holder
+from trimaran.home import BACKGROUND_LOG, RESUME, SIGN_IN_FILE, lock_holder
 from trimaran.system import locks
 
 APPLICATION = """
@@ -150,6 +151,16 @@ def test_a_program_does_not_renew_a_login_that_was_ended(
         else:
             deployment.owner.cli.answer("key", "revoke", "crew", "server", "--yes")
         wait_until(lambda: not program.is_alive, 3 * HANG_SECONDS, "the end of the library's threads")
+    assert program.exit_code == 0 and "Traceback" not in program.output()
+    assert ended_by != "logout" or not (server.home / SIGN_IN_FILE).exists()
+
+
+def test_the_lazy_import_registers_no_handler_that_runs_before_a_fork() -> None:
+    script = (
+        "import os, trimaran; handlers = []; os.register_at_fork = lambda **named: handlers.extend(named); "
+        "trimaran.connect; assert 'before' not in handlers"
+    )
+    subprocess.run([sys.executable, "-c", script], check=True)
 
 
 def test_the_daemon_loads_no_library_from_the_working_directory(

@@ -21,7 +21,7 @@ from testkit.waiting import HANG_SECONDS
 from trimaran.daemon.lifecycle import has_daemon
 from trimaran.home import CONTROL_SOCKET, lock_holder
 from trimaran.system.locks import lock_pid_file
-from trimaran.version_cache import PINNED
+from trimaran.version_cache import PROTECTED
 
 GUIDE = (ROOT / "docs/guides/models.md").read_text()
 LOAD = "import sys, trimaran; print((trimaran.cached_path(sys.argv[1]) / 'weights').read_text(), flush=True)"
@@ -80,7 +80,7 @@ def test_a_new_pod_prints_a_path_and_serves_the_cache_that_it_has_inherited(
     ana.share(write_files(ana.folder / "model", {"weights": "first"}))
     printed = old.cli.run("cache", "path", "crew/model").stdout
     directory = Path(printed.removesuffix("\n"))
-    assert (directory / "weights").read_text() == "first" and (directory.parent / PINNED).exists()
+    assert (directory / "weights").read_text() == "first" and (directory.parent / PROTECTED).exists()
     assert lock_holder(old.home) is None, "a script leaves no process behind"
     ana.stop()
 

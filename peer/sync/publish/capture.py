@@ -21,7 +21,7 @@ from trimaran.tasks import TaskSet
 
 FOREGROUND_BYTES_MAX: Final = 64 << 20  # A publish waits for this much, and for one batch of files at most.
 SMALL_SHARE_BYTES_MAX: Final = FOREGROUND_BYTES_MAX
-FILES_MAX: Final = ENTRIES_MAX // 2  # One version may take half of the store's entries, as of its bytes.
+FILES_MAX: Final = ENTRIES_MAX // 2  # One version may take half of the store's entries.
 BATCH_BYTES_MAX: Final = 2 << 20
 # The pause after each new chunk in the background, which limits it to about 30 MB/s.
 PAUSE_SECONDS: Final = 0.002
@@ -78,10 +78,8 @@ class Capturer:
                     "For rollbacks, this device now copies this version into its history in the background, "
                     f"which takes up to {format_size(size_bytes)}."
                 )
-            reason = f"exceeds the {format_size(bytes_max)} that `history_size` allows for one version"
-        return (
-            f"This version {reason}, so it can end when its files are overwritten. A replica prevents that."
-        )
+            reason = f"exceeds the {format_size(bytes_max)} that `history_size` and the free disk space allow for one version"
+        return f"This version {reason}, so it can become unavailable when its files are overwritten. A replica prevents that."
 
     def capture_later(self, copy: WorkingCopy, rows: RowChanges, version: int) -> None:
         """Capture the published files that have no snapshot yet, in the background."""

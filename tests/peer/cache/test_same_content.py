@@ -43,6 +43,9 @@ async def test_a_use_of_either_version_keeps_both(devices: Devices, ana: Device)
     backdate(first, 2)
     await cached(ben, "boats/model@3")
     assert await ben.call(lambda client: client.cache.clear()) == []
+    (rollback,) = first.parents[1].glob("3-*")
+    backdate(rollback / "files", 2)
+    assert await ben.call(lambda client: client.cache.clear()) == []
 
     backdate(first, 2)
     assert len(await ben.call(lambda client: client.cache.clear())) == 2

@@ -258,7 +258,10 @@ async def test_share_says_that_a_version_exceeds_the_history(
     ana = await devices.add("ana", history_bytes=4 << 20)
     assert (await ana.share(write(tmp_path / "small", weights=b"1"))).history == ""
     shared = await ana.share(write(tmp_path / "model", weights=BIG))
-    assert "can end when its files are overwritten" in shared.history and "replica" in shared.history
+    assert (
+        "can become unavailable when its files are overwritten" in shared.history
+        and "replica" in shared.history
+    )
 
 
 @contextmanager

@@ -6,6 +6,7 @@ import os
 import socket
 import sys
 import tempfile
+import time
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -48,14 +49,24 @@ def bind(path: Path) -> Listener:
 def connect(path: Path) -> socket.socket | None:
     """Return a connection, or None if nothing accepts one there, or if another user owns the socket."""
     connection = socket.socket(socket.AF_UNIX)
-    connection.settimeout(_CONNECT_SECONDS)  # The backlog of a frozen daemon fills up.
+    connection.settimeout(_CONNECT_SECONDS)
     with suppress(OSError):
         if is_trusted(path.lstat(), path.parent):
             with _short_path(path) as short:
-                connection.connect(short)
+                _connect_when_accepted(connection, short)
             return connection
     connection.close()
     return None
+
+
+def _connect_when_accepted(connection: socket.socket, path: str) -> None:
+    """Connect, and wait for a while if the backlog is full. That of a frozen daemon stays full."""
+    deadline = time.monotonic() + _CONNECT_SECONDS
+    while time.monotonic() < deadline:
+        with suppress(BlockingIOError):  # Linux does not wait by itself if the socket has a timeout.
+            return connection.connect(path)
+        time.sleep(0.01)
+    raise TimeoutError
 
 
 def receive(connection: socket.socket, size_bytes: int) -> bytes:

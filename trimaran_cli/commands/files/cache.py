@@ -42,7 +42,9 @@ def path(shared: SharedName, /, *, include: Patterns = (), common: CommonOptions
 
     with warnings.catch_warnings(record=True) as caught, ProgressDisplay(out) as display:
         warnings.simplefilter("always", UserWarning)
-        found = find_or_fetch(Caller(common, key, connect, None), shared, include, display.update)
+        found = find_or_fetch(
+            Caller(common, key, connect, connect, is_command=True), shared, include, display.update
+        )
     messages = [str(warning.message) for warning in caught if warning.category is UserWarning]
     out.result({"path": found.as_posix(), "warnings": messages}, str(found))
     out.text_note(*messages)
