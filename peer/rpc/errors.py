@@ -6,7 +6,6 @@ The CLI uses it too. It creates and runs tracker nodes, so their exceptions are 
 from __future__ import annotations
 
 import asyncio
-import tempfile
 import traceback
 from datetime import UTC, datetime
 from pathlib import Path
@@ -39,6 +38,7 @@ from trimaran.errors import (
 from trimaran.hints import command_line
 from trimaran.safe_logs import redact_secrets
 from trimaran.system.ownership import make_private_folder
+from trimaran.system.temporary_files import temporary_directory
 
 
 def user_error(error: BaseException, home: Path) -> TrimaranError:
@@ -95,9 +95,8 @@ def _crashed(error: BaseException, home: Path) -> TrimaranError:
     details = redact_secrets("".join(traceback.format_exception(error)))
     name = f"crash-{datetime.now(UTC):%Y%m%dT%H%M%S%fZ}.log"
     hint = "No crash log could be written."
-    for is_in_home in (True, False):
+    for folder in filter(None, (home, temporary_directory())):
         try:
-            folder = home if is_in_home else Path(tempfile.gettempdir())
             make_private_folder(folder, parents=True)
             (folder / name).touch(mode=0o600, exist_ok=False)
             (folder / name).write_text(details, encoding="utf-8", errors="backslashreplace")

@@ -13,7 +13,6 @@ from __future__ import annotations
 import asyncio
 import os
 import sys
-import tempfile
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -25,6 +24,7 @@ from trimaran.system import paths as system_paths
 from trimaran.system.entries import is_link
 from trimaran.system.ownership import resolve_trusted_links
 from trimaran.system.paths import real_path
+from trimaran.system.temporary_files import temporary_directory
 
 # These directories in the user's home directory hold programs or their settings, although they are not hidden.
 _PROGRAM_DIRECTORIES: Final = ("Applications", "bin", "lib", "Library", "public_html", "sbin", "snap")
@@ -92,7 +92,8 @@ def _why_unsafe(resolved: Path) -> str | None:
         if overlaps and not home.is_relative_to(directory):
             return "programs or their settings are loaded from there"
     names = path.parts[1:]
-    for root in (home, _canonical(Path(tempfile.gettempdir())), _REMOVABLE_MEDIA):
+    temporary = temporary_directory()
+    for root in filter(None, (home, temporary and _canonical(temporary), _REMOVABLE_MEDIA)):
         if root in path.parents and root != root.parent:
             names = path.relative_to(root).parts
             break

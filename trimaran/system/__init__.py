@@ -7,6 +7,7 @@
 | `files` | Opening files, reading and writing at an offset, and what the system knows about an open file. |
 | `file_systems` | Preallocation, copy-on-write clones, and facts about a file system. |
 | `durable_files` | Flushing to disk, and replacing a small file atomically. |
+| `temporary_files`, `umask` | The directory for temporary files, which may not exist; the process's umask. |
 | `locks` | Advisory locks on whole files, and lock files that name their holder. |
 | `ownership` | Whether another local user may have planted a file. |
 | `other_users` | Keeping the owner of another user's directory in a command that runs as root. |

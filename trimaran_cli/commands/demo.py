@@ -13,6 +13,8 @@ from cyclopts import Parameter
 from trimaran.errors import IntegrityError, NotFoundError
 from trimaran.home import expand_path
 from trimaran.system.features import require_feature
+from trimaran.system.ownership import make_private_folder
+from trimaran.system.temporary_files import temporary_directory
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.demo.narrator import Narrator
 from trimaran_cli.demo.network import Network
@@ -47,7 +49,9 @@ async def demo(
     path = expand_path(file) if file else None
     if path is not None and not path.exists():
         raise NotFoundError(f"There is no {path}.", code="no-such-path", hint="Check --file.")
-    folder = Path(tempfile.mkdtemp(prefix="trimaran-demo-"))
+    parent = temporary_directory() or common.client.home
+    make_private_folder(parent, parents=True)
+    folder = Path(tempfile.mkdtemp(prefix="trimaran-demo-", dir=parent))
     out = common.output
     narrator = Narrator(out, record=bool(picture))
     network = Network(folder)

@@ -25,6 +25,8 @@ from trimaran.safe_logs import redact_secrets
 from trimaran.settings import load_home_options
 from trimaran.system.files import create_file, open_regular_file
 from trimaran.system.machine import describe_system
+from trimaran.system.ownership import make_private_folder
+from trimaran.system.temporary_files import temporary_directory
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.output import Output
 
@@ -64,13 +66,13 @@ def report(
         trimaran report -o ~/Desktop/report.txt
 
     Args:
-        output: The file to write. It must not exist. The default is a new file in the directory for temporary files.
+        output: The file to write. It must not exist. The default is a new file in the directory for temporary files,
+            or in the home if there is no such directory.
     """
     out, now = common.output, datetime.now().astimezone()
     # The file is created first, so that a wrong path does not waste the wait for a daemon.
     if output is None:
-        # The current directory may be a synced folder, which would publish the report.
-        descriptor, path = tempfile.mkstemp(prefix=f"trimaran-report-{now:%Y%m%d-%H%M%S}-", suffix=".txt")
+        descriptor, path = _create_default_file(common, now)
     else:
         path = str(expand_path(output))
         try:
@@ -86,6 +88,19 @@ def report(
             file.write(f"\n===== {printable(title)} =====\n{_format(content)}\n")
     out.result({"path": path}, path)
     out.note(NOTICE)
+
+
+def _create_default_file(common: CommonOptions, now: datetime) -> tuple[int, str]:
+    """Create a file for the report, and return its descriptor and its path. Raises `UsageError`."""
+    # The current directory may be a synced folder, which would publish the report.
+    folder = temporary_directory() or common.client.home
+    try:
+        make_private_folder(folder, parents=True)
+        return tempfile.mkstemp(prefix=f"trimaran-report-{now:%Y%m%d-%H%M%S}-", suffix=".txt", dir=folder)
+    except OSError as error:
+        raise usage_error(
+            f"The report cannot be created in {folder}: {error.strerror}.", "Name a new file with --output."
+        ) from error
 
 
 def _sections(common: CommonOptions) -> Iterator[tuple[str, object]]:

@@ -16,7 +16,6 @@ from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
-from tempfile import TemporaryDirectory
 
 from cluster.api import certificates
 from cluster.api.device import device_name
@@ -101,8 +100,8 @@ async def redeem_invite(
 async def inviter_client(options: HomeOptions, link: InviteLink) -> AsyncIterator[TrackerClient]:
     """Yield a client of the invite's cluster, and save nothing in the home. Raises `TrimaranError` and `TrackerError`."""
     options, link = await _choose_tracker(options, link)
-    with TemporaryDirectory() as staging:
-        candidate = await _with_cluster_of(options, link, Path(staging))
+    with _staging_folder(options.home_folder / f"checking-{link.pin}") as staging:
+        candidate = await _with_cluster_of(options, link, staging)
         async with TrackerClient([link.tracker], ca=candidate.ca_file) as client:
             yield client
 

@@ -76,10 +76,19 @@ def receive(connection: socket.socket, size_bytes: int) -> bytes:
 
 @contextmanager
 def _short_path(path: Path) -> Iterator[str]:
-    """Yield a path to the socket that fits the kernel's length limit, through a temporary symbolic link if necessary."""
+    """Yield a path to the socket that fits the kernel's length limit, through a link to its directory if necessary."""
     if len(os.fsencode(path)) <= _PATH_BYTES_MAX:
         yield str(path)
         return
+    # Linux has a link to each open directory, so it needs no writable /tmp, which a container may lack.
+    descriptor = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        link = Path(f"/proc/self/fd/{descriptor}")
+        if link.is_dir():
+            yield str(link / path.name)
+            return
+    finally:
+        os.close(descriptor)
     # $TMPDIR is avoided, because its path may be too long as well.
     with tempfile.TemporaryDirectory(prefix="trimaran-", dir="/tmp") as folder:
         link = Path(folder, "home")

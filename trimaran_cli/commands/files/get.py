@@ -9,12 +9,12 @@ from typing import Annotated
 import msgspec
 from cyclopts import Parameter
 
-from trimaran.client import own_umask
 from trimaran.errors import Exit, TrimaranError, usage_error
 from trimaran.formatting import format_count, format_duration, format_names, format_rate, format_size
 from trimaran.hints import command_line
 from trimaran.reports import Discovery, DownloadOptions, DownloadResult, TorrentResult
 from trimaran.system.files import STDOUT
+from trimaran.system.umask import own_umask
 from trimaran.values import (
     Source,
     classify_source,
