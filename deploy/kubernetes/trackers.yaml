@@ -66,6 +66,8 @@ spec:
             - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
             - {name: TRIMARAN_HTTP, value: "$(TRIMARAN_NODE_ID).trimaran.$(NAMESPACE).svc:7000"}
             - {name: TRIMARAN_RAFT, value: "$(TRIMARAN_NODE_ID).trimaran.$(NAMESPACE).svc:7100"}
+            # The host name of the load balancer, for users outside Kubernetes:
+            # - {name: TRIMARAN_NAME, value: trackers.example}
           securityContext:
             readOnlyRootFilesystem: true
             allowPrivilegeEscalation: false
