@@ -13,11 +13,11 @@ PYTEST := $(BIN)/python -m pytest -n $(JOBS)
 # Tests start thousands of Python processes. With this variable set, each would recompile the product.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help setup lock audit demo lint lint-web docs test test-tools test-slow test-long test-upgrade test-wheel test-deploy installer test-windows test-all chaos campaign bench clean
+.PHONY: help setup lock audit demo lint lint-web docs test test-tools test-slow test-long test-upgrade test-wheel test-deploy test-kubernetes installer test-windows test-all chaos campaign bench clean
 .NOTPARALLEL:
 
 help: ## List the targets.
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-12s %s\n", $$1, $$2 }' Makefile
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-15s %s\n", $$1, $$2 }' Makefile
 
 setup: $(VENV)/.installed ## Create .venv from the locked dependencies. The other targets do this when needed.
 
@@ -66,6 +66,12 @@ test-wheel: setup ## Run the wheel with the newest and the oldest dependencies. 
 test-deploy: $(VENV)/hosts/.root $(VENV)/hosts/.wheels ## Run the deployment guides under real systemd, Docker and Podman (needs root).
 	testkit/hosts/sandbox $(BIN)/python -m pytest tests/deploy/hosts $(ARGS)
 
+test-kubernetes: setup ## Run the Kubernetes guides on a real kubelet (needs root and micromamba).
+	testkit/kubernetes/sandbox true  # If this machine cannot run the tests, say so before the downloads.
+	$(MAKE) $(VENV)/kubernetes/.programs $(VENV)/kubernetes/.root $(VENV)/hosts/.wheels
+	PATH="$(abspath $(VENV))/kubernetes/programs/bin:$$PATH" \
+		testkit/kubernetes/sandbox $(BIN)/python -m pytest --no-skips tests/deploy/kubernetes $(ARGS)
+
 installer: setup ## Build the Windows installer in dist/ (needs micromamba, uv and NSIS).
 	$(BIN)/python deploy/windows/build.py
 
@@ -101,7 +107,6 @@ campaign.disasters = $(BIN)/python -m chaos_tests.replication.disasters
 campaign.fleet-rollout = $(BIN)/python -m chaos_tests.fleet_rollout
 campaign.revocation = TRIMARAN_FULL=1 $(PYTEST) tests/access && $(BIN)/python -m chaos_tests.revocation --keep revocation
 campaign.swarm = TRIMARAN_SWARM=long $(BIN)/python -m pytest -rPxf tests/peer/strategy/test_simulated_swarms.py
-campaign.kubernetes = $(BIN)/python -m pytest --no-skips tests/deploy/test_kubernetes.py
 CAMPAIGNS := $(sort $(patsubst campaign.%,%,$(filter campaign.%,$(.VARIABLES))))
 
 campaign: setup ## Run a long test: make campaign NAME=fuzz ARGS="--seed 13". Without NAME, list the campaigns.
@@ -147,6 +152,17 @@ $(VENV)/hosts/.root: testkit/hosts/build-root | $(VENV)/.installed
 
 $(VENV)/hosts/.wheels: testkit/hosts/download-wheels $(VENV)/.installed
 	$< $(BIN)/python $(@D)/wheels
+	@touch $@
+
+# The programs of `make test-kubernetes` that Debian does not package, and the base of its images.
+$(VENV)/kubernetes/.programs: | $(VENV)/.installed
+	@command -v micromamba >/dev/null || { echo "The Kubernetes tests need micromamba, which installs Kubernetes."; exit 2; }
+	micromamba create --quiet --yes --prefix "$(abspath $(@D))/programs" --override-channels --channel conda-forge \
+		kubernetes-server=1.34 kubernetes-node=1.34 kubernetes-client=1.34 etcd coredns
+	@touch $@
+
+$(VENV)/kubernetes/.root: testkit/hosts/build-root | $(VENV)/.installed
+	$< $(@D)/root --only-base-image
 	@touch $@
 
 # axe-core checks the accessibility of the web UI. The lock file has its hash.

@@ -63,8 +63,8 @@ QUICK_DIRECTORIES = {
 # Few of these tests depend on the number of trackers, and each tracker costs CPU time.
 SINGLE_TRACKER_DIRECTORIES = {"peer/download", "peer/sharing", "peer/sync"}
 
-# Only `make test-deploy` runs these tests. It names the directory, which overrides this list.
-collect_ignore = ["deploy/hosts"]
+# Only `make test-deploy` and `make test-kubernetes` run these tests. They name the directory, which overrides this list.
+collect_ignore = ["deploy/hosts", "deploy/kubernetes"]
 collect_ignore += ["windows/ntfs"]  # These run on Windows, with `unittest`.
 
 

@@ -15,7 +15,6 @@ from testkit.hosts.user import RemoteUser
 pytestmark = pytest.mark.timeout(3600)
 
 NODES = ("n1", "n2", "n3")
-PODS = ("trimaran-0", "trimaran-1", "trimaran-2")
 
 
 def guide(heading: str, index: int = 0) -> str:
@@ -118,46 +117,4 @@ def test_compose_lifecycle(boot_host: Callable[[int], Host], name: str, boot_uni
     export_passphrase = backup.splitlines()[0]
     engine.run(f"{export_passphrase}\n{confirmed(guide('Restore'))}{add_other_nodes}")
     ana.groups = groups_in_snapshot
-    ana.check_cluster()
-
-
-def test_stateful_set_lifecycle_as_podman_pods(boot_host: Callable[[int], Host]) -> None:
-    """No kubelet is involved: `testkit/hosts/kubectl` imitates the guide's commands."""
-    names = [f"{pod}.trimaran.default.svc" for pod in PODS]
-    host = boot_host(1)
-    subprocess.run(["ip", "route", "replace", "10.88.0.0/16", "via", host.address], check=True)
-    Engine(host, "podman").build_image()
-    host.run("podman tag trimaran trimaran:1.1.0; install testkit/hosts/kubectl /usr/local/bin/")
-
-    def lose_volumes(*pods: str) -> None:
-        for pod in pods:
-            host.run(f"podman pod rm --force {pod}; rm -r /pods/{pod}")
-        host.run("kubectl apply -f deploy/kubernetes/trackers.yaml")
-        for pod in pods:
-            logs = f"kubectl logs {pod}"
-            wait_for(lambda logs=logs: "has no node" in host.attempt(logs).stdout, f"the error of {pod}")
-            assert list(host.path(f"/pods/{pod}").iterdir()) == []
-
-    create, add_other_nodes, invite_user = (
-        guide("Create the cluster on Kubernetes", index) for index in range(3)
-    )
-    host.run(create + add_other_nodes + invite_user)
-    ana = RemoteUser([f"{name}:7000" for name in names], host.path("ca.pem"))
-    ana.wait_for_nodes()
-    ana.register(host.path("account.invite").read_text())
-    ana.check_cluster()
-
-    for pod, survivor in zip(PODS, PODS[1:] + PODS[:1], strict=True):
-        lose_volumes(pod)
-        roles = {"trimaran-0": pod, "trimaran-1": survivor}
-        host.run(renamed(guide("Replace a pod's volume"), roles))
-        ana.check_cluster()
-        host.run(renamed(guide("Replace a pod's volume", 1), roles))
-
-    backup, restore = (guide("Back up and restore on Kubernetes", index) for index in range(2))
-    host.run(backup)
-    ana.cli.answer("group", "create", "after-the-snapshot")
-    lose_volumes(*PODS)
-    export_passphrase = backup.splitlines()[0]
-    host.run(f"{export_passphrase}\n{restore}{add_other_nodes}")
     ana.check_cluster()
