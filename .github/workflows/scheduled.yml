@@ -41,6 +41,24 @@ jobs:
       - run: apt-get update && apt-get install -y debootstrap systemd-container iproute2 procps
       - run: make test-deploy
 
+  kubernetes:
+    name: Kubernetes guides (Ubuntu)
+    # This job has no container, because the kubelet needs cgroup controllers, and a disk that can hold an overlay.
+    runs-on: ubuntu-latest
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+          fetch-depth: 0 # The upgrade test builds the image of an earlier release.
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.11"
+      - uses: mamba-org/setup-micromamba@v2
+      # The runner already has containerd and runc, from Docker's packages, which conflict with Ubuntu's.
+      - run: sudo apt-get update && sudo apt-get install -y buildah containernetworking-plugins debian-archive-keyring debootstrap
+      - run: sudo env "PATH=$PATH" make test-kubernetes
+
   fresh-dependencies:
     name: Newest dependencies, Python ${{ matrix.python }}
     runs-on: ubuntu-latest
