@@ -14,9 +14,10 @@ import site
 import subprocess
 import sys
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
 from pathlib import Path
 from typing import BinaryIO, Final, TypedDict
+
+from trimaran.system.umask import reported_umask
 
 # The intermediate process of `detaching`. A fork without exec would be unsafe with Apple's frameworks. `Popen` closes the
 # descriptors that the program has made inheritable, such as a server's listening socket.
@@ -84,7 +85,7 @@ def child_options(environment: Mapping[str, str] | None = None) -> ChildOptions:
 def environment_digest() -> str:
     """Return a hash of the interpreter, groups, umask and variables that a child of this process would get."""
     variables = sorted(item for item in child_options()["env"].items() if item[0] not in _SHELL_VARIABLES)
-    inherited = (sys.executable, _groups(), _umask(), variables)
+    inherited = (sys.executable, _groups(), reported_umask(), variables)
     return hashlib.sha256(ascii(inherited).encode()).hexdigest()
 
 
@@ -92,14 +93,6 @@ def _groups() -> list[int]:
     if sys.platform == "win32":
         return []
     return [os.getegid(), *sorted(os.getgroups())]
-
-
-def _umask() -> str:
-    """Return the umask as text, or "" if it is unknown. `os.umask` would briefly change it for all threads."""
-    with suppress(OSError):
-        status = Path("/proc/self/status").read_bytes()
-        return status.partition(b"\nUmask:")[2].partition(b"\n")[0].decode()
-    return ""
 
 
 def detaching(command: Sequence[str]) -> list[str]:

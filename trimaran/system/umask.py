@@ -9,14 +9,18 @@ from contextlib import suppress
 from pathlib import Path
 
 
-def own_umask() -> int | None:
-    """Return the process's umask, or None if it is unknown.
-
-    Linux reports it. Other systems need a writable directory for temporary files, in which a probe is created.
-    """
+def reported_umask() -> int | None:
+    """Return the process's umask if the system reports it, as Linux does."""
     with suppress(OSError):
         if found := re.search(rb"^Umask:\s*([0-7]+)$", Path("/proc/self/status").read_bytes(), re.MULTILINE):
             return int(found[1], 8)
+    return None
+
+
+def own_umask() -> int | None:
+    """Return the process's umask, or None if it is unknown. Unless it is reported, this creates a temporary file."""
+    if (umask := reported_umask()) is not None:
+        return umask
     with suppress(OSError), tempfile.TemporaryDirectory() as folder:
         probe = Path(folder, "probe")
         probe.touch(0o777)
