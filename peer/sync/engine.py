@@ -107,7 +107,7 @@ class SyncEngine:
             large_deletions,
         )
 
-        capturer = Capturer(store, history, file_threads, tasks)
+        self._capturer = capturer = Capturer(store, history, file_threads, tasks)
         hashing = Hashing(store, capturer, file_threads)
         sender = VersionSender(agent, store, offers, copies, scanner, large_deletions)
         self.consent_guard = consent_guard = ConsentGuard(agent, store, copies, scanner, hashing)
@@ -189,8 +189,9 @@ class SyncEngine:
         self._tasks.supervise("the check of linked folders", self.folders.follow_links)
 
     def resume(self) -> None:
-        """Start the downloads, hooks and reports that no command is waiting for."""
+        """Start the downloads, hooks, captures and reports that no command is waiting for."""
         self.reconciler.resume()
+        self._capturer.resume({live.copy.id: live.copy for live in self.copies})
         self.rollout.start()
 
     async def forget(self, group: str, is_lost: Callable[[int | None], bool]) -> int:

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Container, Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
+import msgspec
+
 from peer.home.records import WorkingCopy
+from peer.home.saved_setting import SavedSetting
 from peer.manifest import Manifest
 from peer.storage.eviction import ENTRIES_MAX
 from peer.storage.history import BATCH_FILES, History
@@ -27,6 +30,8 @@ BATCH_BYTES_MAX: Final = 2 << 20
 PAUSE_SECONDS: Final = 0.002
 # The pause while the store has served a transfer within this time. Capturing then almost stops.
 BUSY_PAUSE_SECONDS: Final = 0.5
+SETTING: Final = "unfinished captures"
+_AUTHOR: Final = Author("", "capture")
 
 
 @dataclass(eq=False)
@@ -37,6 +42,21 @@ class Capturer:
     _history: History
     _file_threads: FileThreads
     _tasks: TaskSet
+
+    def __post_init__(self) -> None:
+        # The version that `capture_share` has yet to finish, by the id of its working copy. It outlasts a restart.
+        self._setting = SavedSetting(
+            self._store.database, SETTING, lambda: msgspec.msgpack.encode(self._unfinished)
+        )
+        self._unfinished: dict[int, int] = self._setting.load(dict[int, int]) or {}
+
+    def resume(self, copies: Mapping[int, WorkingCopy]) -> None:
+        """Continue the captures of `capture_share` that a restart has interrupted. `copies` are by id."""
+        self._unfinished = {
+            copy_id: version for copy_id, version in self._unfinished.items() if copy_id in copies
+        }
+        for copy_id, version in self._unfinished.items():
+            self._tasks.start(self._capture_large_share(copies[copy_id], version))
 
     async def capture_now(self, copy: WorkingCopy, rows: RowChanges, urgent: Container[str]) -> set[str]:
         """Capture the `urgent` and the smallest files before they are published. Return the paths that have a snapshot."""
@@ -54,18 +74,33 @@ class Capturer:
         Returns a line for the user about what is kept, which is empty for a small share.
         """
 
-        def read_rows() -> RowChanges:
-            return dict(self._store.index.iter_rows(copy))
-
         def capture() -> None:
-            self._capture_new(copy, dict(_with_content(read_rows())), version, lambda _: None)
+            self._capture_new(copy, dict(_with_content(self._rows(copy))), version, lambda _: None)
 
         if manifest.size_bytes <= SMALL_SHARE_BYTES_MAX and len(manifest.files) <= BATCH_FILES:
             await asyncio.to_thread(capture)
             return ""
         note = await asyncio.to_thread(self._describe_capture, manifest)
-        self._start(lambda on_read: self._capture_slowly(copy, read_rows(), version, on_read))
+        self._unfinished[copy.id] = version
+        await self._save_unfinished()
+        self._tasks.start(self._capture_large_share(copy, version))
         return note
+
+    async def _capture_large_share(self, copy: WorkingCopy, version: int) -> None:
+        def capture(on_read: OnRead) -> None:
+            self._capture_slowly(copy, self._rows(copy), version, on_read)
+
+        await self._file_threads.run(capture, author=_AUTHOR)
+        if self._unfinished.get(copy.id) == version:
+            del self._unfinished[copy.id]
+            await self._save_unfinished()
+
+    async def _save_unfinished(self) -> None:
+        self._setting.mark_changed()
+        await self._setting.save()
+
+    def _rows(self, copy: WorkingCopy) -> RowChanges:
+        return dict(self._store.index.iter_rows(copy))
 
     def _describe_capture(self, manifest: Manifest) -> str:
         """Say whether `_capture_slowly` will take all files of a version. Blocks."""
@@ -83,10 +118,8 @@ class Capturer:
 
     def capture_later(self, copy: WorkingCopy, rows: RowChanges, version: int) -> None:
         """Capture the published files that have no snapshot yet, in the background."""
-        self._start(partial(self._capture_slowly, copy, rows, version))
-
-    def _start(self, work: Callable[[OnRead], None]) -> None:
-        self._tasks.start(self._file_threads.run(work, author=Author("", "capture")))
+        work = partial(self._capture_slowly, copy, rows, version)
+        self._tasks.start(self._file_threads.run(work, author=_AUTHOR))
 
     def _capture_slowly(self, copy: WorkingCopy, rows: RowChanges, version: int, on_read: OnRead) -> None:
         def pause(written_bytes: int) -> None:

@@ -314,3 +314,16 @@ async def test_another_share_does_not_keep_the_snapshot_of_a_withdrawn_version(
             write(model, weights=BIG + b"1")
         await until(has_gone_on.is_set)
         assert ("model/secret", len(BIG)) not in snapshots(ana)
+
+
+async def test_the_capture_of_a_share_continues_after_a_restart(
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("peer.sync.publish.capture.SMALL_SHARE_BYTES_MAX", 0)
+    ana = await devices.add("ana")
+    with monkeypatch.context() as slow:
+        slow.setattr("peer.sync.publish.capture.PAUSE_SECONDS", 1)
+        await ana.share(write(tmp_path / "model", weights=BIG))
+        await ana.stop()
+    await ana.start()
+    await until(lambda: snapshots(ana) == {("model/weights", len(BIG))})
