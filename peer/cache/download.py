@@ -71,6 +71,7 @@ class CacheDownload:
         )
         self._directory = self._share / f"{version.version}-{short_digest(*scope, version.manifest_id)}"
         self._content_directory = self._directory
+        self._same_content: StoredVersion | None = None  # Another cached version with this one's content.
         self._download: Download | None = None
 
     def find(self) -> StoredVersion | None:
@@ -161,6 +162,14 @@ class CacheDownload:
                 raise FileNotFoundError
             await self._served.serve(stored)
             return stored
+        except NoSpaceError:
+            # A rollback must work even if there is no space for its record.
+            if self._same_content is None:
+                raise
+            is_usable = await finish_in_thread(self._cache.use, self._same_content, patterns)
+            if not is_usable:
+                raise
+            return self._same_content
         except FileNotFoundError as error:
             raise UnfinishedError(
                 f"Another process has removed files from the cache {self._cache.root} during the download.",
@@ -179,7 +188,8 @@ class CacheDownload:
         patience_seconds: float,
     ) -> None:
         manifest = await self._downloads.fetch_manifest(self._version, patience_seconds)
-        cached = cached or await finish_in_thread(find_same_content, manifest, sources)
+        if cached is None:
+            cached = self._same_content = await finish_in_thread(find_same_content, manifest, sources)
         if cached is not None:
             self._content_directory = cached.content_directory
             await asyncio.to_thread(os.utime, self._content_directory)  # This keeps it from being evicted.

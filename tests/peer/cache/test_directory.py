@@ -236,7 +236,10 @@ async def test_a_full_disk_evicts_versions_of_the_last_day(
 
 
 @needs_root
-async def test_a_rollback_needs_no_space(devices: Devices, tmp_path: Path, small_disk: Path) -> None:
+@pytest.mark.parametrize("is_full", [False, True])
+async def test_a_rollback_needs_no_space(
+    devices: Devices, tmp_path: Path, small_disk: Path, is_full: bool
+) -> None:
     ana, ben = await devices.add("ana"), await devices.add("ben")
     use_cache(small_disk, ben)
     paths = []
@@ -244,8 +247,10 @@ async def test_a_rollback_needs_no_space(devices: Devices, tmp_path: Path, small
         await ana.share(write(tmp_path / "model", weights=os.urandom(8 * MIB)), replace=True)
         paths.append(await cached(ben, "boats/model"))
     await ana.restore("boats/model@1")
-    assert await cached(ben, "boats/model") == paths[0]
-    assert await cached_numbers(ben) == {1, 2, 3}
+    if is_full:
+        (small_disk / "other").write_bytes(bytes(shutil.disk_usage(small_disk).free))
+    assert await cached(ben, "boats/model") == await cached(ben, "boats/model@3") == paths[0]
+    assert await cached_numbers(ben) == ({1, 2} if is_full else {1, 2, 3})
 
 
 async def test_a_file_is_no_cache(devices: Devices, tmp_path: Path) -> None:
