@@ -176,7 +176,14 @@ def _serve_in_background(
             if isinstance(error, TrimaranError) and error.code == "cannot-listen":
                 warnings.warn(f"The cache is not served to other devices. {error.message}", stacklevel=1)
 
+    # `stop` and `logout` remove these files. If they do so before the delay ends, that must not be undone.
+    markers = [path for path in (home / RESUME, home / SIGN_IN_FILE) if os.path.exists(path)]
+    if markers:
+        keep_daemon_for_cache(home)  # An idle daemon would remove `RESUME` too.
+
     def serve_and_watch() -> None:
+        if not all(map(os.path.exists, markers)):
+            return
         serve()
         if (watcher := _watchers.get(home)) is None or not watcher.is_alive():
             _watchers[home] = threading.current_thread()

@@ -155,6 +155,17 @@ def test_a_program_does_not_renew_a_login_that_was_ended(
     assert ended_by != "logout" or not (server.home / SIGN_IN_FILE).exists()
 
 
+def test_a_hit_does_not_undo_the_stop_that_follows_it(server: Device) -> None:
+    server.start()
+    script = (
+        "import threading, trimaran; trimaran.cached_path('crew/model@1'); trimaran.connect().stop(); "
+        "[thread.join() for thread in threading.enumerate()[1:]]"
+    )
+    with running(server, "-c", script) as program:
+        wait_until(lambda: not program.is_alive, HANG_SECONDS, "the end of the library's threads")
+    assert program.exit_code == 0 and lock_holder(server.home) is None
+
+
 def test_the_lazy_import_registers_no_handler_that_runs_before_a_fork() -> None:
     script = (
         "import os, trimaran; handlers = []; os.register_at_fork = lambda **named: handlers.extend(named); "
