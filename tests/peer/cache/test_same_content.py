@@ -73,6 +73,8 @@ async def test_verify_finds_silent_damage_which_the_next_request_repairs(
     await cached(ben, "boats/model@3")
     verified = await ben.verify("boats/model")
     assert (verified.version, verified.done_bytes) == (3, 7)
+    assert (await ben.verify("boats/model@1")).version == 1
+    assert "cache list" in (await fails("not-downloading", ben.verify("boats/model@2"))).hint
 
     status = weights.stat()
     overwrite(weights, b"evil")

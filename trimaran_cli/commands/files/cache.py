@@ -7,6 +7,7 @@ from cyclopts import App
 from trimaran.cached_paths import Caller, find_or_fetch
 from trimaran.formatting import format_count, format_size, format_time
 from trimaran.hints import command_line
+from trimaran.reports import CachedVersion
 from trimaran.rpc.cache import Cache
 from trimaran.settings import key_in_environment
 from trimaran_cli.commands.common.arguments import Patterns, SharedName
@@ -62,16 +63,25 @@ def list_versions(*, common: CommonOptions = DEFAULTS) -> None:
     """
     cache = common.client.cache
     versions = cache.list()
+    first_by_path = {
+        version.path: version for version in sorted(versions, key=lambda version: -version.version)
+    }
     rows = [
         (
             f"{version.group}/{version.name}@{version.version}",
-            format_size(version.size_bytes) + (" (a part)" if version.is_partial else ""),
+            _describe_size(version, first_by_path[version.path]),
             format_time(version.used_at),
         )
         for version in versions
     ]
     common.output.result_table(versions, ("NAME", "SIZE", "LAST USED"), rows, empty="No version is cached.")
     _note_unfinished(cache, common)
+
+
+def _describe_size(version: CachedVersion, original: CachedVersion) -> str:
+    if version is not original:
+        return f"the files of @{original.version}"
+    return format_size(version.size_bytes) + (" (a part)" if version.is_partial else "")
 
 
 @app.command
@@ -99,6 +109,6 @@ def clear(*, in_use: bool = False, common: CommonOptions = DEFAULTS) -> None:
 def _note_unfinished(cache: Cache, common: CommonOptions) -> None:
     if size_bytes := cache.unfinished_bytes():
         common.output.note(
-            f"Unfinished downloads take {format_size(size_bytes)}. A repeated request continues them. "
-            f"To remove everything: {command_line('cache clear', in_use=True)}"
+            f"Unfinished downloads take {format_size(size_bytes)}. A repeated request continues them. A day later, "
+            f"the next download removes them, and so does: {command_line('cache clear')}"
         )
