@@ -193,11 +193,14 @@ def test_going_back_loses_what_the_guide_says(
         assert ana.answer("log", "crew/model.bin")[-1]["version"] > 1_000_000
         assert cached_content(robot, "crew/model.bin") == second_model
 
-        (link,) = wait_for(
-            "the end of the link", lambda: ana.answer("link", "list"), lambda links: not links[0]["url"]
+        # Release 1.0 does not list the link any more, and later ones list it without a URL.
+        links = wait_for(
+            "the end of the link",
+            lambda: ana.answer("link", "list"),
+            lambda links: not any(link["url"] for link in links),
         )
         if ana.installation == current:
-            assert "the trackers were restored" in link["reason"]
+            assert "the trackers were restored" in links[0]["reason"]
         with pytest.raises(urllib.error.HTTPError, match="404"):
             urllib.request.urlopen(team.link, timeout=WAIT_SECONDS_MAX)
 
