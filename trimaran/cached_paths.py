@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 
 from trimaran import reports as r
 from trimaran.errors import (
+    DeniedError,
     NoSpaceError,
     NotFoundError,
     TrimaranError,
@@ -166,7 +167,8 @@ def _serve_in_background(
         return
     _contacted_at[key] = time.monotonic()
 
-    def serve() -> None:
+    def serve() -> bool:
+        """Return False if the login is rejected, which no restart would change."""
         try:
             cache = connect()
             keep_daemon_for_cache(home)
@@ -175,6 +177,8 @@ def _serve_in_background(
             # The program has its files, so only a mistake in the settings is worth a word.
             if isinstance(error, TrimaranError) and error.code == "cannot-listen":
                 warnings.warn(f"The cache is not served to other devices. {error.message}", stacklevel=1)
+            return not isinstance(error, DeniedError)
+        return True
 
     # `stop` and `logout` remove these files. If they do so before the delay ends, that must not be undone.
     markers = [path for path in (home / RESUME, home / SIGN_IN_FILE) if os.path.exists(path)]
@@ -195,8 +199,8 @@ def _serve_in_background(
         timer.start()
 
 
-def _restart_when_killed(home: Path, serve: Callable[[], None]) -> None:
-    """Call `serve` whenever an on-demand daemon has died with unfinished work. Return after `stop` or `logout`.
+def _restart_when_killed(home: Path, serve: Callable[[], bool]) -> None:
+    """Call `serve` whenever an on-demand daemon has died with unfinished work. Return after `stop`, `logout` or a rejection.
 
     The pause after a restart doubles while they follow each other closely, as when the daemon keeps lacking memory.
     """
@@ -212,6 +216,7 @@ def _restart_when_killed(home: Path, serve: Callable[[], None]) -> None:
             pause_seconds = (
                 min(2 * pause_seconds, RESTART_PAUSE_SECONDS_MAX) if is_repeated else WATCH_SECONDS
             )
-            serve()
+            if not serve():
+                return
             restarted_at = time.monotonic()
         time.sleep(pause_seconds if has_ended else WATCH_SECONDS)

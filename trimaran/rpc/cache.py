@@ -60,7 +60,7 @@ class Cache(RpcNamespace):
 
     @rpc()
     def _serve(self, group: str, directory: str) -> None:
-        """Begin to serve the versions in a cache, including those of this group."""
+        """Begin to serve the versions in a cache, including those of this group. Raises `DeniedError` if the login has ended."""
 
 
 def cache_directory(options: HomeOptions, home: Path) -> Path:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from pathlib import Path
 from typing import TypeVar
 
@@ -13,6 +12,7 @@ from cluster.api import types as t
 from cluster.client.errors import TrackerError
 from peer.cache.download import CacheDownload
 from peer.download.errors import share_label
+from peer.errors import translate_tracker_error
 from peer.rpc import offline
 from peer.rpc.host import Count, Host, handles
 from peer.rpc.shares.versions import read_history
@@ -34,8 +34,11 @@ async def serve(host: Host, group: str, directory: str) -> None:
     engine = await host.engine()
     engine.cached_versions.watch(Path(directory))
     # The home may never have used the group, if another one has filled the cache.
-    with suppress(TrackerError):
+    try:
         await engine.agent.ensure_token(group)
+    except TrackerError as error:
+        if error.code == "unauthenticated":  # The caller must not restart a daemon whose key was revoked.
+            raise translate_tracker_error(error) from error
 
 
 @handles(Cache._fetch)
