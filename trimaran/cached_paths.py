@@ -206,9 +206,8 @@ def _restart_when_killed(home: Path, serve: Callable[[], bool]) -> None:
     """
     pause_seconds, restarted_at = WATCH_SECONDS, -math.inf
     while True:
-        has_ended = (
-            lock_holder(home) is None
-        )  # This comes first, because `stop` removes the marker before the daemon.
+        # The lock is probed first, because `stop` removes the marker before it ends the daemon.
+        has_ended = lock_holder(home) is None
         if not (os.path.exists(home / RESUME) and os.path.exists(home / SIGN_IN_FILE)):
             return
         if has_ended:

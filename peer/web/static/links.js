@@ -75,7 +75,7 @@ export function InviteDialog({ group, onClose }) {
     <p class="quiet">It adds one ${created.read_only ? "reader" : "member"} and expires on ${formatTime(created.expires_at)}. ${
       created.makes_accounts
         ? html`They install Trimaran, run <code>trimaran ui</code>, and paste it there. Tell them where you got Trimaran, because a download with the same name may be someone else's.`
-        : "It works only for people who already have an account in your team. Others first need an invite from whoever runs the tracker."
+        : "It works only for people who already have an account in your team. Others first need an invite from the person who runs the tracker."
     }</p>`;
   };
   return html`<${SecretDialog} title=${title} noun="invite" yes="Create invite" create=${create} renderResult=${renderResult} onClose=${onClose}>

@@ -28,7 +28,7 @@ export function TrackerAdvice({ report }) {
     return html`<p>Invite more members, or add another device of yours. There, ${steps}.</p>`;
   }
   return html`<p>On ${formatList(suggested.map(formatDevice))}, ${steps}. No files are stored twice.</p>
-    <p>Whoever runs a tracker has full control of all accounts and groups, so choose the devices of admins.</p>
+    <p>A person who runs a tracker has full control of all accounts and groups, so choose the devices of admins.</p>
     <p>Two of the three must then be on. If you have a device that always stays on, moving the tracker there may be the
       ${" "}better choice: run <code>trimaran cluster take-over</code> on it.</p>`;
 }
