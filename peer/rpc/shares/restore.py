@@ -21,7 +21,7 @@ from cluster.api import types as t
 from peer.download.download import Download
 from peer.download.errors import share_label
 from peer.errors import translated_errors
-from peer.manifest import Entry, FileEntry, FolderEntry, Manifest, ManifestError
+from peer.manifest import Entry, FileEntry, FolderEntry, Manifest, ManifestError, Page
 from peer.paths import covering_path, parent_of, path_in_share, temporary_name, with_ancestors
 from peer.rpc.host import Count, Host, handles
 from peer.rpc.shares.files import announce_all_versions, check_message, get_with_consent
@@ -371,10 +371,27 @@ async def _undelete(
 async def collect_entries(
     engine: Engine, history: Sequence[t.FileView], version: t.FileView, path: str, entries: Sequence[Entry]
 ) -> None:
-    """Collect the content of entries that a version has at or below `path`. Raises like `_collect`."""
+    """Collect the content of entries that a version has at or below `path`. Raises like `_collect`.
+
+    A device serves a file only in the swarms of the versions that it has received. Each file is therefore taken from a
+    seeded version that has it under any name, and from `version` only if there is none.
+    """
+    missing = _file_hashes(entries)
+    searched: Manifest | None = None
     with _suggesting_available_version(history, version.version, path):
-        source = await _best_source(engine, history, version, path, _file_hashes(entries))
-        await _collect(engine, source, _file_hashes(entries))
+        for source in (version, *reversed(history)):
+            if missing and source.seeders and (manifest := await engine.downloads.saved_manifest(source)):
+                if found := await asyncio.to_thread(_find_hashes, missing, manifest.pages_not_in(searched)):
+                    await _collect(engine, source, found)
+                    missing -= found
+                searched = manifest
+        if missing:
+            await _collect(engine, version, missing)
+
+
+def _find_hashes(file_hashes: set[bytes], pages: Sequence[Page]) -> set[bytes]:
+    """Return those of the hashes that a file on one of these pages has. Blocks."""
+    return file_hashes.intersection(file.file_hash for page in pages for file in page.entries.files)
 
 
 async def publish_restore(
@@ -439,23 +456,6 @@ async def _publish_edit(
     await engine.offers.offer(key, published, stamped)
     await engine.offers.flush()
     return published
-
-
-async def _best_source(
-    engine: Engine, history: Sequence[t.FileView], version: t.FileView, path: str, wanted: set[bytes]
-) -> t.FileView:
-    """Return a seeded version that has the `wanted` files below `path` as `version` does, or else `version`.
-
-    A device serves a file only in the swarms of the versions that it has received.
-    """
-    manifest = await engine.downloads.manifest_of(version)
-    for other in (version, *reversed(history)):
-        saved = await engine.downloads.saved_manifest(other) if other.seeders else None
-        if saved is not None:
-            lacking = await asyncio.to_thread(manifest.entries_not_in, saved, path)
-            if wanted.isdisjoint(_file_hashes(list(lacking.values()))):
-                return other
-    return version
 
 
 def with_entries(head: Manifest, restored: Sequence[Entry], path: str, version: t.FileView) -> Manifest:

@@ -243,6 +243,30 @@ async def test_restoring_a_path_uses_its_own_history_and_keeps_newer_files(
     assert read(work) == {"brief": b"agreed", "budget": b"100", "notes/old": b"old", "notes/new": b"new"}
 
 
+async def test_a_restore_finds_each_file_in_any_seeded_version_under_any_name(
+    devices: Devices, tmp_path: Path
+) -> None:
+    ana, ben, cat = (
+        await devices.add("ana", history_bytes=1),
+        await devices.add("ben"),
+        await devices.add("cat"),
+    )
+    work = write(tmp_path / "work", plan="monday", other="stays")
+    await ana.share(work)
+    await ben.get(f"{SHARE}@1", tmp_path / "bens")
+    await ana.share(write(work, {"plan": None, "docs/budget": "100"}), replace=True)
+    await cat.get(f"{SHARE}@2", tmp_path / "cats")
+    await ana.share(write(work, {"docs/agenda": "monday"}), replace=True)
+    await ana.share(write(work, {"docs/agenda": None, "docs/budget": None}), replace=True)
+    await eventually(
+        lambda: ana.log(SHARE), lambda versions: [version.seeders for version in versions] == [1, 1, 0, 1]
+    )
+
+    await ana.restore(f"{SHARE}@3/docs")
+    await ana.get(SHARE, tmp_path, replace=True)
+    assert read(work) == {"docs/agenda": b"monday", "docs/budget": b"100", "other": b"stays"}
+
+
 FIRST_COMMANDS: dict[str, Callable[[Client], object]] = {
     "rm": lambda client: client.rm("other/work/a"),
     "log": lambda client: client.log("other/work"),
