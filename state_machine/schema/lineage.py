@@ -38,8 +38,18 @@ class Lineage(Struct, frozen=True, gc=False):
     def __contains__(self, stamp: int) -> bool:
         return any(first <= stamp <= last for first, last in self.ranges)
 
+    def has_predecessors_of(self, other: Lineage) -> bool:
+        """Whether this lineage has every stamp of `other`, except perhaps that version's own."""
+        return all(
+            any(start <= first and last <= end for start, end in self.ranges)
+            for first, last in other.without(other.stamp, other.stamp).ranges
+        )
+
     def without(self, first: int, last: int) -> Lineage:
-        """Return this lineage without the stamps from `first` to `last`, which must precede its own stamp."""
+        """Return this lineage without the stamps from `first` to `last`.
+
+        The result is a version's lineage only if those stamps precede its own.
+        """
         below = [(start, min(end, first - 1)) for start, end in self.ranges if start < first]
         above = [(max(start, last + 1), end) for start, end in self.ranges if end > last]
         return replace(self, ranges=(*below, *above))

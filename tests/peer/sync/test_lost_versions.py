@@ -527,6 +527,46 @@ async def test_a_mirror_is_not_rolled_back_by_a_device_that_republishes_older_wo
     assert set(deployed[deployed.index("wednesday") :]) == {"wednesday"}
 
 
+async def test_a_mirror_continues_if_another_device_has_republished_the_files_of_its_lost_version(
+    devices: Devices, ana: Device
+) -> None:
+    ben, server = await start_syncing(devices, "ben"), await start_syncing(devices, "server", mode="mirror")
+    snapshot = devices.trackers.snapshot()
+    await edit(ana, plan="tuesday")
+    await until_current(ana, ben, server)
+    await ben.stop()
+    devices.trackers.restore(snapshot)
+    await eventually(
+        lambda: server.log(SHARE), lambda versions: versions[-1].era and versions[-1].seeders == 2
+    )
+    await until_current(ana, server)
+    await ana.stop()
+    await server.stop()
+
+    # Ben publishes the same files as Ana did, but has never seen her version, which is the mirror's base.
+    devices.trackers.restore(snapshot)
+    await ben.start()
+    await eventually(lambda: ben.log(SHARE), lambda versions: len(versions) == 2)
+    await edit(ben, budget="200")
+    await server.start()
+    await until_current(ben, server)
+
+
+async def test_a_mirror_keeps_a_lost_deletion_although_an_earlier_version_has_the_same_files(
+    devices: Devices, ana: Device
+) -> None:
+    server = await start_syncing(devices, "server", mode="mirror")
+    await edit(ana, draft="draft")
+    await until_current(ana, server)
+    snapshot = devices.trackers.snapshot()
+    await edit(ana, draft=None)
+    await until_current(ana, server)
+    await ana.stop()
+    devices.trackers.restore(snapshot)
+    await server.until_sync(lambda report: report.reason_code == "ahead")
+    assert not (directory_of(server) / "draft").exists()
+
+
 async def test_a_device_that_was_behind_does_not_republish_older_work(devices: Devices, ana: Device) -> None:
     ben = await start_syncing(devices, "ben")
     await lose_two_versions(devices, ana, ben)
