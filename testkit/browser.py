@@ -88,8 +88,13 @@ async def assert_accessible(page: Any) -> None:
         assert not violations, f"{scheme}: " + "\n".join(violations)
 
 
-async def take_screenshot(page: Any, name: str) -> None:
-    """Save a screenshot for the documentation if `TRIMARAN_PICTURES` is set, without toasts and temporary paths."""
+async def take_screenshot(page: Any, name: str, *, once_shown: str = "") -> None:
+    """Save a screenshot for the documentation if `TRIMARAN_PICTURES` is set, without toasts and temporary paths.
+
+    Only the screenshot waits for the text `once_shown`, so the test still covers what a quicker user does.
+    """
     if WANTS_SCREENSHOTS:
+        if once_shown:
+            await page.get_by_text(once_shown).wait_for()
         await page.evaluate(_TIDY_FOR_SCREENSHOT, str(Path.home()))
         await page.screenshot(path=PICTURES / f"{name}.png")
