@@ -54,6 +54,10 @@ def _keep_deleted_files(make_plan: Any, *arguments: Any, **options: Any) -> Any:
     return replace(made, drops=[], deleted_rows=[*made.deleted_rows, *(step.path for step in made.drops)])
 
 
+def _ignore_the_mode(has_same_content: Any, one: Any, other: Any) -> Any:
+    return one.content == other.content if one and other else has_same_content(one, other)
+
+
 def _claim_to_be_up_to_date(compute_status: Any, *arguments: Any) -> Any:
     return type(compute_status(*arguments))(SyncState.UP_TO_DATE)
 
@@ -94,6 +98,7 @@ BUGS: Final = {
     "deletion-beats-edit": Bug("make_plan", _delete_edits, "lost edit", 31),
     "every-update-conflicts": Bug("make_plan", _always_conflict, "false conflict", 4),
     "deleted-files-stay": Bug("make_plan", _keep_deleted_files, "old content returned", 9),
+    "modes-are-ignored": Bug("has_same_content", _ignore_the_mode, "false status", 1),
     "secrets-are-published": Bug("secret_reason", lambda *_, **__: "", "private file published", 3),
     "always-up-to-date": Bug("compute_sync_status", _claim_to_be_up_to_date, "false status", 1),
     "waits-for-the-head": Bug("next_step", _wait_for_the_head, "no liveness", 13),
