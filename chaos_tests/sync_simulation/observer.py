@@ -128,6 +128,8 @@ class Observer:
         self._oracle.withdrew(tree, listed, list(map(self._contents.in_version, lost)))
         self._era_of_last_withdrawal = head.era
         if not head.includes(version):
+            merges = [self._contents.in_version(other) for other in lost if other.includes(version)]
+            self._oracle.withdrew_skipped(tree, merges)
             # Withdrawing a skipped version reverts its changes, in favor of the head and the other skipped versions.
             for other in self._tracker.history:
                 if other is head or not head.includes(other):

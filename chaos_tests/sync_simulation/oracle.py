@@ -67,6 +67,7 @@ class Oracle:
         self._unconfirmed: set[int] = set()  # The edits of the versions that `lost_unconfirmed` has recorded.
         self._in_withdrawn_versions: set[int] = set()
         self._lost_conflict_copies: set[Placed] = set()
+        self._lost_after_skip: set[int] = set()  # The edits that `withdrew_skipped` has excused.
         self._deployed_writes: dict[Device, dict[str, list[Write]]] = {}  # Of each mirror's last deployment.
         self.withdrawn: set[int] = set()  # The edits that only withdrawn versions have.
 
@@ -169,6 +170,13 @@ class Oracle:
             self.withdrawn.add(edit)
             self._live.pop(edit, None)
 
+    def withdrew_skipped(self, tree: Tree, lost_merges: list[Tree]) -> None:
+        """Record the withdrawal of a version that the head lacks, given the trees of the lost versions that include it.
+
+        No listed version has deleted its files, so nothing tells a device to leave them out of such a merge.
+        """
+        self._lost_after_skip |= edits_in(tree) & set().union(*map(edits_in, lost_merges))
+
     def _record_writes(self, seen: set[Write], before: Tree, after: Tree) -> None:
         self._rewritten |= (after.items() - before.items()) & self._existed
         self._existed.update(before.items(), after.items())
@@ -211,8 +219,8 @@ class Oracle:
                 self._fail("corrupt file", where)
             if entry.edit in self._private:
                 self._fail("private file published", where)
-            is_withdrawn = entry.edit in self.withdrawn and (path, entry) not in self._lost_conflict_copies
-            if is_withdrawn and len(self._writes_of(entry.edit)) == 1:
+            may_return = (path, entry) in self._lost_conflict_copies or entry.edit in self._lost_after_skip
+            if entry.edit in self.withdrawn and not may_return and len(self._writes_of(entry.edit)) == 1:
                 self._fail("withdrawn content returned", where)
             if self._is_false_conflict(path, entry):
                 self._fail("false conflict", where)
