@@ -20,7 +20,7 @@ from cluster.client.survey import ClusterStatus, NodeStatus, fetch_status
 from peer.embedded_tracker.node import tracker_node_id
 from peer.rpc.admin.replication import device_label, device_name
 from peer.rpc.host import Host, handles
-from peer.sync.status.public_reasons import NO_SPACE, UNSTORABLE
+from peer.sync.status.public_reasons import AHEAD, NO_SPACE, UNSTORABLE
 from state_machine.schema.names import is_key_user
 from state_machine.schema.views import ShareAtRisk
 from trimaran import reports as r
@@ -200,6 +200,7 @@ async def _failed_download(host: Host, group: str, share: ShareAtRisk) -> _Fault
             remedies = {
                 NO_SPACE: f"Ask {device.user} to free up space on that disk.",
                 UNSTORABLE: "Rename them on another device, whose synced folder lists them.",
+                AHEAD: "Start the device that published that version, so that it can publish it again.",
             }
             return _Fault(
                 f"{device_name(device)} lacks the latest changes to {share.name}: {printable(device.reason)}",

@@ -25,10 +25,11 @@ NO_SOURCE: Final = "no device that it can reach is sending this version"
 # Other devices recognize these sentences, because a report has no field for a code. They must never change.
 NO_SPACE: Final = "its disk is full"
 UNSTORABLE: Final = "Windows cannot store some of its names or links"
+AHEAD: Final = "it keeps a version that this one does not include"
 _OTHER_PROBLEM: Final = "the status on that device says why"
 _REASONS: Final = dict.fromkeys(_CONNECTION_FAILURES, NO_SOURCE) | {
     "access-lost": "it has no access to the group",
-    "ahead": "it keeps a version that this one does not include",
+    "ahead": AHEAD,
     "bad-manifest": "this version's list of files is invalid",
     "busy-paths": "this version was shared while files were still being written",
     "cancelled": "its download was cancelled",

@@ -563,7 +563,8 @@ async def test_a_mirror_keeps_a_lost_deletion_although_an_earlier_version_has_th
     await until_current(ana, server)
     await ana.stop()
     devices.trackers.restore(snapshot)
-    await server.until_sync(lambda report: report.reason_code == "ahead")
+    report = await server.until_sync(lambda report: report.reason_code == "ahead")
+    assert "start the device that published it" in report.reason
     assert not (directory_of(server) / "draft").exists()
 
 
