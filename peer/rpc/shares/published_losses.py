@@ -7,20 +7,19 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from cluster.api import types as t
-from peer.home.records import GroupKey, PublishedLoss
-from peer.manifest import Entry, FileEntry, FolderEntry, Manifest
+from peer.home.records import PublishedLoss
+from peer.manifest import Entry, FolderEntry, Manifest
 from peer.paths import parent_of, path_in_share, with_ancestors
 from peer.rpc.host import Host
 from peer.rpc.shares.files import announce_all_versions
 from peer.rpc.shares.history import fitting_entries
-from peer.rpc.shares.restore import collect_entries, publish_restore, with_entries
+from peer.rpc.shares.restore import collect_available, publish_restore, with_entries
 from peer.rpc.shares.versions import read_history
-from peer.storage.index import FileStatus
 from peer.storage.store import Store
 from peer.sync.planning.published_losses import state_of, unchanged_in
 from peer.sync.state import transitions
 from peer.sync.state.live_copy import LiveCopy
-from trimaran.errors import TrimaranError, UnfinishedError
+from trimaran.errors import TrimaranError
 
 ATTEMPTS_MAX: Final = 5  # An attempt fails if any device publishes meanwhile.
 
@@ -58,18 +57,7 @@ async def _restore(host: Host, live: LiveCopy) -> None:
     sources = await asyncio.to_thread(
         _find_sources, engine.store, history, head, losses if is_same_share else {}
     )
-    entries: list[Entry] = []
-    unavailable: set[str] = set()
-    failure = None
-    for index, wanted in sources.items():
-        try:
-            await collect_entries(engine, history, history[index], "", wanted)
-        except UnfinishedError as error:  # The other files can still be restored.
-            failure = error
-            unavailable |= await asyncio.to_thread(
-                _paths_without_content, engine.store, live.copy.group, wanted
-            )
-        entries += (entry for entry in wanted if entry.path not in unavailable)
+    entries, unavailable, failure = await collect_available(engine, history, sources, "")
     if entries:
         manifest = await asyncio.to_thread(with_entries, head, entries, "A file", history[-1])
         await publish_restore(host, history, manifest, entries, "Undo an accident")
@@ -79,17 +67,10 @@ async def _restore(host: Host, live: LiveCopy) -> None:
         raise failure
 
 
-def _paths_without_content(store: Store, group: GroupKey, entries: Sequence[Entry]) -> set[str]:
-    """Return the paths of the files whose content this device cannot serve. Blocks."""
-    files = [entry for entry in entries if isinstance(entry, FileEntry) and entry.size_bytes]
-    statuses = store.index.statuses(group, {file.file_hash for file in files})
-    return {file.path for file in files if statuses.get(file.file_hash) != FileStatus.UNCHANGED}
-
-
 def _find_sources(
     store: Store, history: Sequence[t.FileView], head: Manifest, losses: Mapping[str, PublishedLoss]
 ) -> dict[int, list[Entry]]:
-    """Return the entries to restore, by the index of the newest listed version that has each. Blocks.
+    """Return the entries to restore, by the number of the newest listed version that has each. Blocks.
 
     Content that no listed version has is left out, because it may have been withdrawn.
     """
@@ -104,11 +85,11 @@ def _find_sources(
     }
     found = []
     newer = head
-    for index in reversed(range(len(history))):
-        if wanted and (manifest := store.manifest(history[index].manifest_id)) is not None:
+    for version in reversed(history):
+        if wanted and (manifest := store.manifest(version.manifest_id)) is not None:
             for path, entry in manifest.entries_not_in(newer).items():
                 if path in wanted and state_of(entry) == wanted[path].before:
-                    found.append((index, entry))
+                    found.append((version.version, entry))
                     del wanted[path]
             newer = manifest
     # A file and a directory may have had one name in turn. The earlier one was there before the accident.

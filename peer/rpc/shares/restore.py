@@ -10,10 +10,10 @@ from __future__ import annotations
 import asyncio
 import logging
 import re
-from collections.abc import Container, Iterator, Sequence
+from collections.abc import Container, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from itertools import chain, pairwise
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -21,6 +21,7 @@ from cluster.api import types as t
 from peer.download.download import Download
 from peer.download.errors import share_label
 from peer.errors import translated_errors
+from peer.home.records import GroupKey
 from peer.manifest import Entry, FileEntry, FolderEntry, Manifest, ManifestError, Page
 from peer.paths import covering_path, parent_of, path_in_share, temporary_name, with_ancestors
 from peer.rpc.host import Count, Host, handles
@@ -31,6 +32,7 @@ from peer.rpc.shares.versions import read_history
 from peer.session.engine import Engine
 from peer.sharing.publish import publish_manifest
 from peer.storage.index import FileStatus, Signature
+from peer.storage.store import Store
 from peer.storage.trash import Origin, Trash, as_snapshot
 from peer.sync.planning.situation import Presence
 from state_machine import commands as c
@@ -300,7 +302,7 @@ async def _restore_path(
     manifest = await asyncio.to_thread(with_entries, head_manifest, entries, path, earlier)
     if manifest.has_content_of(head_manifest):
         return head
-    await collect_entries(engine, history, earlier, old_path, entries)
+    await _collect_entries(engine, history, earlier, old_path, entries)
     message = message or f"Restore a path from version {number}"
     return await publish_restore(host, [*history, head], manifest, entries, message)
 
@@ -350,25 +352,65 @@ async def _undelete(
         if path and deleted_in is None and (head.find(path) or not head.has_path(path)):
             raise _version_required(f"{group}/{name}", path)
         return convert_struct(history[-1], r.RestoredFile, is_unchanged=True, warnings=warnings)
-    sources = [version for version in history if version.version in states]
-    entries: list[Entry] = []
-    for version in sources:
-        try:
-            await collect_entries(engine, history, version, path, states[version.version])
-            entries += states[version.version]
-        except UnfinishedError:
-            # A deletion whose content is gone must not keep the others from being undone.
-            if version is sources[-1] and not entries:
-                raise
-            paths = format_names(sorted(entry.path for entry in states[version.version]))
-            warnings.append(f"Not restored, because no online device has all of them: {paths}")
-    manifest = await asyncio.to_thread(with_entries, head, entries, path, sources[-1])
-    published = await publish_restore(host, history, manifest, entries, message or "Restore deleted files")
+    collected = await collect_available(engine, history, states, path)
+    unavailable = f"No online device has {format_names(sorted(collected.unavailable))}."
+    if collected.failure is not None and not collected.entries:
+        collected.failure.message = f"{unavailable} Nothing was restored."
+        raise collected.failure
+    source = next(version for version in reversed(history) if version.version in states)
+    manifest = await asyncio.to_thread(with_entries, head, collected.entries, path, source)
+    published = await publish_restore(
+        host, history, manifest, collected.entries, message or "Restore deleted files"
+    )
     restored = await _update_send_only_folders(host, published)
-    return replace(restored, source_version=sources[-1].version, warnings=(*warnings, *restored.warnings))
+    if collected.unavailable:
+        warnings.append(f"{unavailable} Repeat the restore when one does.")
+    return replace(
+        restored,
+        source_version=source.version,
+        unavailable_count=len(collected.unavailable),
+        warnings=(*warnings, *restored.warnings),
+    )
 
 
-async def collect_entries(
+class Collected(NamedTuple):
+    """The result of `collect_available`."""
+
+    entries: list[Entry]  # This device has their content.
+    unavailable: set[str]  # The paths of the other files.
+    failure: UnfinishedError | None  # Why the last of those could not be collected.
+
+
+async def collect_available(
+    engine: Engine, history: Sequence[t.FileView], wanted: Mapping[int, Sequence[Entry]], path: str
+) -> Collected:
+    """Collect what online devices have of the entries at or below `path`, which are given by the number of their version.
+
+    A file whose content is gone must not keep the others from being restored. Raises NoSpaceError.
+    """
+    available: list[Entry] = []
+    unavailable: set[str] = set()
+    failure = None
+    for version in history:
+        if not (entries := wanted.get(version.version)):
+            continue
+        try:
+            await _collect_entries(engine, history, version, path, entries)
+        except UnfinishedError as error:
+            failure, key = error, engine.agent.credentials.require_group(version.group)
+            unavailable |= await asyncio.to_thread(_paths_without_content, engine.store, key, entries)
+        available += (entry for entry in entries if entry.path not in unavailable)
+    return Collected(available, unavailable, failure)
+
+
+def _paths_without_content(store: Store, group: GroupKey, entries: Sequence[Entry]) -> set[str]:
+    """Return the paths of the files whose content this device cannot serve. Blocks."""
+    files = [entry for entry in entries if isinstance(entry, FileEntry) and entry.size_bytes]
+    statuses = store.index.statuses(group, {file.file_hash for file in files})
+    return {file.path for file in files if statuses.get(file.file_hash) != FileStatus.UNCHANGED}
+
+
+async def _collect_entries(
     engine: Engine, history: Sequence[t.FileView], version: t.FileView, path: str, entries: Sequence[Entry]
 ) -> None:
     """Collect the content of entries that a version has at or below `path`. Raises like `_collect`.
@@ -378,14 +420,18 @@ async def collect_entries(
     """
     missing = _file_hashes(entries)
     searched: Manifest | None = None
-    with _suggesting_available_version(history, version.version, path):
-        for source in (version, *reversed(history)):
-            if missing and source.seeders and (manifest := await engine.downloads.saved_manifest(source)):
-                if found := await asyncio.to_thread(_find_hashes, missing, manifest.pages_not_in(searched)):
-                    await _collect(engine, source, found)
-                    missing -= found
-                searched = manifest
-        if missing:
+    without_path = set()  # Version ids.
+    for source in (version, *reversed(history)):
+        if missing and source.seeders and (manifest := await engine.downloads.saved_manifest(source)):
+            if found := await asyncio.to_thread(_find_hashes, missing, manifest.pages_not_in(searched)):
+                await _collect(engine, source, found)
+                missing -= found
+            searched = manifest
+            if path and not manifest.has_path(path):
+                without_path.add(source.version_id)
+    if missing:
+        alternatives = [other for other in history if other.version_id not in without_path]
+        with _suggesting_available_version(alternatives, version.version, path):
             await _collect(engine, version, missing)
 
 

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
+import subprocess
+import sys
 from collections.abc import Callable
 from itertools import pairwise
 from pathlib import Path
@@ -16,7 +19,7 @@ from peer.sync.publish.retention import STATES_RETAINED, Retention
 from state_machine import limits
 from state_machine.schema.lineage import Lineage
 from testkit.files import arrives, read, write
-from testkit.peers.devices import Device, Devices, fails
+from testkit.peers.devices import Device, Devices, fails, fast
 from testkit.waiting import eventually
 from trimaran import Client
 
@@ -265,6 +268,30 @@ async def test_a_restore_finds_each_file_in_any_seeded_version_under_any_name(
     await ana.restore(f"{SHARE}@3/docs")
     await ana.get(SHARE, tmp_path, replace=True)
     assert read(work) == {"docs/agenda": b"monday", "docs/budget": b"100", "other": b"stays"}
+
+
+async def test_an_unavailable_file_is_named_and_does_not_keep_the_others_deleted(
+    devices: Devices, tmp_path: Path
+) -> None:
+    ana = await devices.add("ana", history_bytes=1, timings=fast(give_up_seconds=5, restore_wait_seconds=5))
+    ben = await devices.add("ben")
+    work = write(tmp_path / "work", other="stays")
+    await ana.share(work)
+    await ana.share(write(work, {"docs/plan": "monday", "docs/budget": "100"}), replace=True)
+    await ben.get(f"{SHARE}@2/docs/plan", tmp_path / "bens")
+    (work / "docs").rename(tmp_path / "dragged")
+    await ana.share(work, replace=True)
+
+    command = [sys.executable, "-m", "trimaran", "restore", f"{SHARE}/docs", "--home", str(ana.home)]
+    result = await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True, check=False)
+    assert result.returncode == 7, result.stderr
+    assert "No online device has docs/budget." in result.stderr
+    await ana.get(SHARE, tmp_path, replace=True)
+    assert read(work) == {"docs/plan": b"monday", "other": b"stays"}
+
+    error = await fails("missing-pieces", ana.restore(f"{SHARE}/docs/budget"))
+    assert error.message == "No online device has docs/budget. Nothing was restored."
+    assert "@1" not in error.hint  # That version is seeded, but does not have the file.
 
 
 FIRST_COMMANDS: dict[str, Callable[[Client], object]] = {

@@ -7,7 +7,7 @@ from typing import Annotated
 from cyclopts import Parameter
 
 from trimaran.client import Client
-from trimaran.errors import DeniedError, NotFoundError, UsageError, usage_error
+from trimaran.errors import DeniedError, Exit, NotFoundError, UsageError, usage_error
 from trimaran.formatting import format_names, format_size, format_time
 from trimaran.hints import command_line
 from trimaran.reports import Difference, Done
@@ -222,7 +222,7 @@ def restore(
     orphaned: Orphaned = False,
     yes: Yes = False,
     common: CommonOptions = DEFAULTS,
-) -> None:
+) -> int:
     """Bring back an earlier version or a deleted share.
 
     GROUP/NAME@N publishes the content of that version as a new version, and GROUP/NAME@N/PATH only that of one file or
@@ -234,7 +234,8 @@ def restore(
     subfolder keeps the files that were added to it since.
 
     GROUP/NAME restores a deleted share with its history (admins only). Any device that still has it offers it again.
-    For a shared folder that exists, or a subfolder, it brings back every deleted file in its last state.
+    For a shared folder that exists, or a subfolder, it brings back every deleted file in its last state. If no online
+    device has some of them, the others are still restored, and the exit code is 7.
 
     Trackers that were restored from a snapshot have lost the later versions. Replicas keep those, and list them in
     `status`. On such a replica, `--orphaned` publishes them again.
@@ -279,3 +280,4 @@ def restore(
     if share.source_version and not share.is_unchanged:
         out.note("Synced folders update automatically. Update other working copies with `get --replace`.")
     out.note(*share.warnings)
+    return Exit.UNFINISHED if share.unavailable_count else Exit.DONE
