@@ -268,7 +268,9 @@ async def _restore_deleted(
             while not (await read_history(host, group, name))[-1].seeders:  # noqa: ASYNC110
                 await asyncio.sleep(POLL_SECONDS)
             return restored
-    warning = "No online device has all of it yet. It becomes available when a device that has it is online."
+    warning = (
+        "No reachable device has all of it yet. It becomes available when a device that has it is online."
+    )
     return convert_struct(restored, r.RestoredFile, warnings=[warning])
 
 
@@ -353,7 +355,7 @@ async def _undelete(
             raise _version_required(f"{group}/{name}", path)
         return convert_struct(history[-1], r.RestoredFile, is_unchanged=True, warnings=warnings)
     collected = await collect_available(engine, history, states, path)
-    unavailable = f"No online device has {format_names(sorted(collected.unavailable))}."
+    unavailable = f"No reachable device has {format_names(sorted(collected.unavailable))}."
     if collected.failure is not None and not collected.entries:
         collected.failure.message = f"{unavailable} Nothing was restored."
         raise collected.failure
