@@ -21,7 +21,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       initContainers:
         - name: get
-          image: &image trimaran:1.2.0
+          image: &image trimaran:1.3.0
           args: [get, crew/model@7, --output, /data/files, --replace]
           env:
             - {name: TRIMARAN_KEY, valueFrom: {secretKeyRef: {name: trimaran-key, key: key}}}

@@ -31,7 +31,7 @@ spec:
       initContainers:
         # The kubelet creates the directory as root. Delete this container if you create it for UID 10001.
         - name: own-folder
-          image: &image trimaran:1.2.0
+          image: &image trimaran:1.3.0
           command: [chown, "10001:10001", /data]
           securityContext:
             runAsNonRoot: false

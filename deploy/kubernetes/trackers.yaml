@@ -49,7 +49,7 @@ spec:
             matchLabels: {app: trimaran}
       containers:
         - name: tracker
-          image: trimaran:1.2.0
+          image: trimaran:1.3.0
           # A pod with an empty volume waits instead of exiting, because `kubectl exec` needs a running container.
           command:
             - sh

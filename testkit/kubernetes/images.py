@@ -13,7 +13,7 @@ from testkit.hosts.host import IMAGES
 from testkit.processes import ROOT
 from testkit.upgrades.releases import read_released
 
-PREVIOUS_RELEASE: Final = "1.1.0"
+PREVIOUS_RELEASE: Final = "1.2.0"
 CURRENT_IMAGE: Final = "localhost/trimaran:current"
 PREVIOUS_IMAGE: Final = f"localhost/trimaran:{PREVIOUS_RELEASE}"
 # Each pod has a container that only keeps the pod's namespaces alive.

@@ -13,7 +13,7 @@ from testkit.processes import ROOT
 from testkit.wheel import install_wheel
 
 # The commit of each release that this checkout must be compatible with.
-RELEASED_COMMITS: Final = {"1.0.0": "a688ca82", "1.1.0": "21c97ca4"}
+RELEASED_COMMITS: Final = {"1.0.0": "a688ca82", "1.1.0": "21c97ca4", "1.2.0": "e7bbba55"}
 _PACKAGES: Final = ("cluster", "peer", "state_machine", "trimaran", "trimaran_cli")
 _PROJECT_FILES: Final = ("pyproject.toml", "README.md", "LICENSE")
 
