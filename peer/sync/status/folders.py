@@ -22,7 +22,6 @@ from peer.paths import METADATA_FOLDER, base_name, conflict_original_path, is_ho
 from peer.storage.plan import Selector
 from peer.storage.threads import Author, FileThreads
 from peer.sync.exec_hooks.hooks import Hooks
-from peer.sync.large_deletions import current_deletions, version_numbers
 from peer.sync.planning.situation import Presence, Status
 from peer.sync.planning.statuses import FOLDER_PAUSED, STARTING, SYNCED_ELSEWHERE, SYNCING
 from peer.sync.planning.targets import why_mode_is_unsupported
@@ -30,13 +29,13 @@ from peer.sync.planning.versions import has_version
 from peer.sync.reconciler import Reconciler
 from peer.sync.state.copies import WorkingCopies
 from peer.sync.state.live_copy import LiveCopy
+from peer.sync.status.deletions import deletion_notices
 from peer.sync.status.questions import QUESTIONS, open_questions
 from peer.sync.status.reporter import Reporter
 from peer.sync.status.transfers import known_state
 from peer.tracker.agent import TrackerAgent
-from trimaran.formatting import format_user
 from trimaran.hints import command_line
-from trimaran.reports import OPTION_FLAGS, Conflict, Deletion, SkippedShare, SyncFolder, SyncState
+from trimaran.reports import OPTION_FLAGS, Conflict, SkippedShare, SyncFolder, SyncState
 from trimaran.system.paths import real_path
 from trimaran.tasks import TaskSet
 
@@ -150,7 +149,7 @@ class FolderReports:
             if live is not None:
                 report.conflicts.extend(self._conflicts(live, folder))
                 if head is not None:
-                    report.deletions.extend(_deletions(live))
+                    report.deletions.extend(deletion_notices(live))
                 disk = live.local.disk
                 changed = (*disk.changes, *disk.busy, *disk.added) if not folder.undoes_local_changes else ()
                 report.unpublished.extend(
@@ -288,31 +287,6 @@ class FolderReports:
         is_spared = folder.undoes_local_changes and not self._is_mirrored(live)
         if is_spared and (live.local.disk.changes or live.local.disk.added):
             yield Conflict(path=copy.path, reason=NOT_MIRRORED, code="local-changes")
-
-
-def _deletions(live: LiveCopy) -> Iterator[Deletion]:
-    shared = f"{live.copy.group.name}/{live.name}"
-    for noted in current_deletions(live.copy.large_deletions):
-        if (numbers := version_numbers(noted, live.view.history(live.copy.share_id) or ())) is None:
-            continue
-        versions = "-".join(map(str, sorted(set(numbers))))
-        authors = [format_user(author) for author in noted.authors if author]
-        if "" in noted.authors:
-            authors.append("the author of a withdrawn version")
-        message = f"{' or '.join(authors)} deleted {noted.count:,} files from {shared}"
-        if noted.directories:
-            is_complete = sum(noted.directories.values()) == noted.count
-            message += (
-                f", in {', '.join(map(repr, noted.directories))}{'' if is_complete else ' and elsewhere'}"
-            )
-        yield Deletion(
-            name=live.name,
-            versions=versions,
-            authors=list(noted.authors),
-            count=noted.count,
-            message=f"{message}.",
-            restore_command=command_line("restore", shared, deleted_in=versions),
-        )
 
 
 def _effect_on_folder(status: Status, report: SyncFolder) -> SyncState:
