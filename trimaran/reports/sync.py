@@ -20,7 +20,7 @@ from .transfers import (
 )
 
 SyncMode = Literal["two-way", "receive-only", "mirror", "send-only"]
-Answer = Literal["delete", "revert", "restore", "ignore", "share"]
+Answer = Literal["delete", "revert", "restore", "ignore", "share", "free"]
 
 
 class FolderKind:
