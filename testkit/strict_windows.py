@@ -14,9 +14,8 @@ from typing import Any
 
 import pytest
 
-from peer.sync.scan import watcher
 from testkit.case_insensitive import ignore_case
-from trimaran.system import paths
+from trimaran.system import file_systems, paths
 from trimaran.system.posix import entries
 from trimaran.system.posix.entries import DirEntryRef
 from trimaran.system.windows import rules
@@ -56,7 +55,7 @@ class StrictDisk:
         monkeypatch.setattr(entries, "_rename", strict_rename)
         monkeypatch.setattr(paths, "name_problem", rules.name_problem)
         monkeypatch.setattr(paths, "name_problems", rules.name_problems)
-        monkeypatch.setattr(watcher, "reports_all_changes", lambda folder: False)
+        monkeypatch.setattr(file_systems, "reports_all_changes", lambda folder: False)
         monkeypatch.setattr(paths, "has_links", lambda: False)
 
     def _check(self, path: Path) -> None:

@@ -11,15 +11,15 @@ import io
 import os
 import shutil
 import sqlite3
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from contextvars import Context
 from functools import partial
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from peer.paths import is_internal_name
-from peer.sync.scan import watcher
+from peer.paths import is_internal_name, parent_of
+from peer.sync.scan import notifications
 from trimaran.system.posix import entries
 
 from .loop import Process, current_process, patch
@@ -135,31 +135,44 @@ def _disk_usage(_: object) -> _Usage:
     return _Usage(total=disk.size_bytes, used=used, free=disk.size_bytes - used)
 
 
-def _identities(root: str) -> set[tuple[str, int]]:
-    """Return the paths below a directory, each with its inode if it is a file."""
-    return {(entry.path, 0 if entry.is_dir() else entry.inode()) for entry in walk(root)}
+def _identities(directory: str) -> set[tuple[str, int]]:
+    """Return the paths in a directory, each with its inode if it is a file. Raises `OSError`."""
+    return {(entry.path, 0 if entry.is_dir() else entry.inode()) for entry in _scandir(directory)}
 
 
-async def _watch(
-    root: str, *, debounce: int, stop_event: asyncio.Event, **_: object
-) -> AsyncIterator[list[tuple[None, str]]]:
-    """Replace `watchfiles.awatch`. Like inotify, this also reports the daemon's own changes."""
-    disk = DISKS[current_process.get()]
-    disk.touched.clear()
-    before = _identities(root)
-    stopped = asyncio.create_task(stop_event.wait())
-    stopped.add_done_callback(lambda _: disk.changed.set())
-    while True:
+class _Notifications:
+    """Like inotify, this reports only the entries of the added directories, and also the daemon's own changes."""
+
+    def __init__(self, debounce_seconds: float) -> None:
+        self._debounce_seconds = debounce_seconds
+        self._disk = DISKS[current_process.get()]
+        self._disk.touched.clear()
+        self._listings: dict[str, set[tuple[str, int]]] = {}
+
+    def add(self, directory: str, root: str) -> None:
+        self._listings.setdefault(directory, _identities(directory))
+
+    def remove(self, directory: str) -> None:
+        self._listings.pop(directory, None)
+
+    async def changes(self) -> set[str]:
+        disk = self._disk
         await disk.changed.wait()
-        await asyncio.sleep(debounce / 1000)
-        if stop_event.is_set():
-            return
+        await asyncio.sleep(self._debounce_seconds)
         disk.changed.clear()
-        after = _identities(root)
-        paths = disk.touched | {path for path, _ in before ^ after}
-        before, disk.touched = after, set()
-        if paths:
-            yield [(None, path) for path in sorted(paths)]
+        paths = {path for path in disk.touched if parent_of(path) in self._listings}
+        disk.touched = set()
+        for directory, before in list(self._listings.items()):
+            try:
+                self._listings[directory] = _identities(directory)
+                paths.update(path for path, _ in before ^ self._listings[directory])
+            except OSError:
+                del self._listings[directory]
+                paths.add(directory)
+        return paths
+
+    def close(self) -> None:
+        self._listings.clear()
 
 
 def install() -> None:
@@ -176,4 +189,4 @@ def install() -> None:
     _intercept(entries, "_rename")  # It calls the C library directly.
     patch(sqlite3, connect=partial(sqlite3.connect, factory=_Database))
     patch(shutil, disk_usage=_disk_usage)
-    patch(watcher, awatch=_watch)
+    patch(notifications, open_notifications=_Notifications)

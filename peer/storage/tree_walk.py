@@ -13,7 +13,7 @@ from __future__ import annotations
 import errno
 import os
 import stat
-from collections.abc import Collection, Container, Mapping, Sequence
+from collections.abc import Callable, Collection, Container, Mapping, Sequence
 from functools import cached_property
 from pathlib import Path
 from typing import Final
@@ -52,12 +52,14 @@ from trimaran.hints import shell_line
 from trimaran.structs import FrozenStruct
 from trimaran.system import paths as system_paths
 from trimaran.system.entries import ListedEntry, path_status, scan_folder
+from trimaran.system.mounts import mount_points
 from trimaran.system.paths import real_path
 from trimaran.values import exact_pattern
 
 _DETAILS_MAX: Final = 50  # The maximum number of paths listed in an error.
 _EXCLUDES_PROPOSED_MAX: Final = 30
 LOCKED: Final = PathIssue("unreadable", "it is open in another program")
+MOUNT_POINT: Final = PathIssue("not-shareable", "a mount point; sync it as a folder of its own")
 
 
 class ScannedFile(Struct, frozen=True, gc=False):
@@ -120,6 +122,7 @@ class ScanOptions(FrozenStruct):
     known: Container[str] = ()  # Paths whose names passed the checks in an earlier scan.
     shared: Container[str] = ()  # Files that the group has, even if edited since, and their conflict copies.
     unchanged: Container[str] = ()  # Regular files whose metadata the caller does not need.
+    before_listing: Callable[[str], object] | None = None  # Takes the path of each directory that is visited.
 
 
 def scan(path: Path, options: ScanOptions, only: Collection[str] | None = None) -> Scan:
@@ -191,6 +194,8 @@ class _Walk:
             self._names_to_scan.setdefault(folder, set()).add(name)
         self._ignores = Ignores(found.path, exclude=options.exclude)
         self._dereferenced: set[str] = set()  # The paths of the symlinks that were followed.
+        has_mounts = options.skips_mounts and found.kind == "folder"
+        self._mount_points = mount_points(found.path.as_posix()) if has_mounts else set()
 
     # The patterns are compiled on first use, because a group folder may have thousands of single files.
     @cached_property
@@ -216,6 +221,8 @@ class _Walk:
 
         `ancestors` holds (device, inode) pairs, to detect loops.
         """
+        if self._options.before_listing is not None:
+            self._options.before_listing(folder)
         with scan_folder(location) as entries:
             by_name = {entry.name: entry for entry in entries}
         if description := secret_folder(by_name):
@@ -256,6 +263,8 @@ class _Walk:
                 return
             check_entry(relative)
             check_storable(entry.name)
+        if entry.path in self._mount_points:  # This comes before any access, because a mount can hang.
+            raise PathError(relative, MOUNT_POINT.message)
         status = entry.stat(follow_symlinks=False)
         is_link = stat.S_ISLNK(status.st_mode)
         if is_link and not system_paths.has_links() and not self._options.dereference:
@@ -271,7 +280,7 @@ class _Walk:
             raise PathError(relative, "a special file (socket, pipe or device)")
         parent_device, _ = ancestors[-1]
         if self._options.skips_mounts and is_folder and not is_link and status.st_dev != parent_device:
-            raise PathError(relative, "a mount point; sync it as a folder of its own")
+            raise PathError(relative, MOUNT_POINT.message)
         # A certificate file that was shared before may have gained its private key since, and a link may point to
         # another file now.
         needs_check = target is None and (is_new or is_link or has_key_suffix(relative))
@@ -305,7 +314,7 @@ class _Walk:
 
     def _skip(self, path: str, issue: PathIssue) -> None:
         skipped = self.scan.ignored if issue.code == "ignored" else self.scan.issues
-        skipped[_encodable(path)] = PathIssue(issue.code, _encodable(issue.message))
+        skipped[encodable(path)] = PathIssue(issue.code, encodable(issue.message))
 
     def _dereference_problem(
         self, link: Path, status: os.stat_result, ancestors: tuple[tuple[int, int], ...]
@@ -328,7 +337,7 @@ class _Walk:
         return "a link to a folder that it is in" if is_ancestor else ""
 
 
-def _encodable(text: str) -> str:
+def encodable(text: str) -> str:
     """Replace the bytes of a file name that are not UTF-8, which can be neither saved nor reported."""
     return os.fsencode(text).decode(errors="replace")
 

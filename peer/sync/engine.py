@@ -49,6 +49,7 @@ from peer.sync.reconciler import Reconciler, StepFunctions
 from peer.sync.rewind import Rewinder
 from peer.sync.scan.scanner import Scanner
 from peer.sync.scan.watcher import Watcher
+from peer.sync.scan.watches import Watches
 from peer.sync.state.copies import WorkingCopies
 from peer.sync.status.folders import FolderReports
 from peer.sync.status.reporter import Reporter
@@ -87,7 +88,8 @@ class SyncEngine:
         self._tasks, self._forgetting = tasks, KeyedLocks()
         self._history = history
         self.copies = copies = WorkingCopies(agent, store, offers, downloads, tasks, records, is_in_replica)
-        self.scanner = scanner = Scanner(store, offers, copies, scan_threads, tasks, agent.timings)
+        self._watches = watches = Watches(agent.timings.debounce_seconds)
+        self.scanner = scanner = Scanner(store, offers, copies, watches, scan_threads, tasks, agent.timings)
         hooks = Hooks(store.home)
 
         renames = Renames(store, trash, copies, scanner)
@@ -170,11 +172,13 @@ class SyncEngine:
         self.answers = Answers(copies, rewinder, self.folders, self.deselection)
         self.gets = Gets(agent, downloads, copies, renames, binder, tasks)
         self.shares = Shares(agent, offers, copies, renames, share_publisher, self.folders)
-        self._watcher = Watcher(copies, scanner, top_level.scan, tasks, agent.timings)
+        self._watcher = Watcher(copies, watches, scanner, top_level.scan, tasks, agent.timings)
 
         reporter = Reporter(agent.client, store.database, agent.peer_id, agent.records_owner, agent.timings)
         self.transfers = TransferReports(agent, offers, swarms, downloads, copies, self.reconciler)
-        self.reports = FolderReports(agent, copies, hooks, self.reconciler, reporter, scan_threads)
+        self.reports = FolderReports(
+            agent, store, copies, watches, hooks, self.reconciler, reporter, scan_threads
+        )
         self.rollout = Rollout(agent, copies, hooks, top_level, self.reports, reporter, tasks)
         self.reconciler.on_planned = self.rollout.mark_dirty
         agent.announcer.on_forgotten = reporter.repeat
@@ -182,7 +186,9 @@ class SyncEngine:
     async def watch(self, wait_seconds: float) -> None:
         """Load the synced folders, start watching them, and wait up to `wait_seconds` for the first scan."""
         await self.folders.load()
-        self._tasks.supervise("the file watcher", self._watcher.run, scope=ALL_FOLDERS)
+        watcher = self._tasks.supervise("the file watcher", self._watcher.run, scope=ALL_FOLDERS)
+        watcher.add_done_callback(lambda _: self._watches.close())
+        self._tasks.supervise("the list of watched folders", self._watcher.follow_folders)
         periodic_scan = partial(self.scanner.run, self._top_level.scan)
         self._tasks.supervise("the periodic scan", periodic_scan, scope=ALL_FOLDERS)
         await self.scanner.wait_for_first_scan(None, wait_seconds)

@@ -225,9 +225,8 @@ class SyncFolder(FolderOptions, FolderKind):
     command_failures: list[SkippedShare] = []  # The shares for which the hook failed and will be retried.
     unlisted_reason: str = ""  # Why `rollout` does not list this device.
     unwatched_reason: str = ""  # Why some changes are found only by the scan of every minute.
-    moved_to: str = (
-        ""  # Where the folder was found after it was moved or renamed. `sync.move` continues there.
-    )
+    # Where the folder was found after it was moved or renamed. `sync.move` continues there.
+    moved_to: str = ""
     # The space that the history of all folders may take on this device. Set only by `sync.add`.
     history_budget_bytes: int = 0
 

@@ -6,6 +6,7 @@
 | `paths` | Which names the system can store, and absolute paths. |
 | `files` | Opening files, reading and writing at an offset, and what the system knows about an open file. |
 | `file_systems` | Preallocation, copy-on-write clones, and facts about a file system. |
+| `mounts` | The mount points in a directory, and which disk a path leads to. |
 | `durable_files` | Flushing to disk, and replacing a small file atomically. |
 | `temporary_files`, `umask` | The directory for temporary files, which may not exist; the process's umask. |
 | `locks` | Advisory locks on whole files, and lock files that name their holder. |

@@ -21,6 +21,7 @@ _ALTERNATIVES: Final[dict[Feature, tuple[str, str]]] = {
 }
 
 MISSING_FEATURES: frozenset[Feature] = frozenset(_ALTERNATIVES if sys.platform == "win32" else ())
+WATCHES_EACH_DIRECTORY: Final = sys.platform == "linux"  # Other systems report the changes in a whole tree.
 
 
 def has_feature(feature: Feature) -> bool:

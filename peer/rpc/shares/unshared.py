@@ -22,6 +22,7 @@ from peer.rpc.folders import default_parent
 from peer.rpc.host import Host
 from peer.session.engine import Engine
 from peer.storage.index import FileStatus
+from peer.sync.planning.situation import Presence
 from peer.sync.state.live_copy import LiveCopy
 from peer.sync.state.local_state import Observation
 from trimaran.reports import Kind
@@ -62,11 +63,12 @@ async def find_unshared(host: Host, group: str) -> list[Unshared]:
         if changes := await asyncio.to_thread(_changed_paths, observation):
             found.append(Unshared(live.name, live.copy.path, base.kind, changes))
 
+    moved = await _moved_folders(engine)  # Adding one of them would create a second share.
     for directory in await _group_directories(host, engine, group):
         # Each working copy in the directory takes the place of one entry.
         entries_max = LISTED_MAX + len(engine.sync.copies.within(directory))
         entries = await asyncio.to_thread(_list_entries, directory, entries_max)
-        strays = (entry for entry in entries if not _is_in_use(engine, entry.path))
+        strays = (entry for entry in entries if not _is_in_use(engine, entry.path, moved))
         found += itertools.islice(strays, LISTED_MAX)
     return found
 
@@ -102,8 +104,18 @@ async def _group_directories(host: Host, engine: Engine, group: str) -> list[str
     ]
 
 
-def _is_in_use(engine: Engine, path: str) -> bool:
-    """Whether a path is or contains a working copy, or belongs to a replica."""
+async def _moved_folders(engine: Engine) -> list[Path]:
+    """Return the new paths of the synced folders that the user has moved."""
+    sync = engine.sync
+    missing = {live.synced_folder for live in sync.copies if live.local.disk.presence is not Presence.PRESENT}
+    reports = await asyncio.gather(*map(sync.reports.folder_report, filter(None, missing)))
+    return [Path(report.moved_to) for report in reports if report.moved_to]
+
+
+def _is_in_use(engine: Engine, path: str, moved: list[Path]) -> bool:
+    """Whether a path is or contains a working copy or a `moved` folder, or belongs to a replica."""
+    if any(folder.is_relative_to(path) for folder in moved):
+        return True
     return bool(engine.sync.copies.within(path)) or engine.replicas.contains(Path(path))
 
 

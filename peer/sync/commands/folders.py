@@ -23,14 +23,16 @@ from peer.storage.plan import Selector
 from peer.storage.store import Store
 from peer.storage.switch import cannot_switch
 from peer.storage.trash import Trash
+from peer.storage.tree_walk import MOUNT_POINT
 from peer.storage.unsafe_paths import reject_group_folder, reject_homes
 from peer.sync import errors
 from peer.sync.exec_hooks.hook_process import check_command
 from peer.sync.exec_hooks.hooks import Hooks
 from peer.sync.planning.situation import Confirm, Presence, RunHook
 from peer.sync.publish.consent_guard import ConsentGuard
+from peer.sync.scan.comparison import UNMOUNTED
 from peer.sync.scan.scanner import Scanner
-from peer.sync.state import folder_settings, metadata, relocation, transitions
+from peer.sync.state import folder_settings, installations, metadata, relocation, transitions
 from peer.sync.state.copies import WorkingCopies
 from peer.sync.state.live_copy import LiveCopy
 from peer.sync.state.local_state import LocalState
@@ -91,7 +93,7 @@ class Folders:
             if (folder.group.name, folder.path, folder.is_single_share) == (group.name, path, bool(name)):
                 return folder
         for folder in self.matching(group.name, name):
-            if await self._has_moved(folder, path):
+            if await self.has_moved(folder, path):
                 return folder
         return await asyncio.to_thread(
             folder_settings.for_new_folder, self._store.database, group, name, path, mode
@@ -132,6 +134,8 @@ class Folders:
         if folder.receives:
             reject_group_folder(folder.group.name, path if folder.is_group_folder else path.parent)
             await asyncio.to_thread(reject_homes, self._store.home.folder, path / METADATA_FOLDER)
+            if (folder.group, folder.path) not in self._copies.folders and moved_from is None:
+                await asyncio.to_thread(installations.reject_claimed, folder.path, self._store.home.folder)
         if (
             folder.check
             and folder.is_single_share
@@ -300,6 +304,13 @@ class Folders:
         await self._top_level.scan(folder)
         await self._scanner.scan_all(self._copies.in_folder(folder))
 
+    async def has_changed_mounts(self, live: LiveCopy) -> bool:
+        """Whether publishing a working copy as it is now would take a mount or an unmount for an edit."""
+        await self._scanner.scan(live, may_hash=False)
+        if not {MOUNT_POINT, UNMOUNTED}.isdisjoint(live.local.observation.issues.values()):
+            return True
+        return await asyncio.to_thread(metadata.is_on_other_storage, live.copy)
+
     def _occupants(self, folder: FolderConfig) -> list[LiveCopy]:
         """Return the working copies, of any group, at the path of a single share or directly in a group folder."""
         if folder.is_single_share:
@@ -333,11 +344,15 @@ class Folders:
             is_wanted |= not is_new and folder.receives and copy.synced_as == folder.name
             is_kept = continues and is_wanted and live.own_folder is not None
             live.apply(transitions.join_folder, folder.name if is_wanted else "")
-            # A record is obsolete in three cases: its share was deleted and this folder would publish it
-            # anew, it is a download of another share, or none of its files is left and this folder can
-            # download them again.
+            if is_new:  # The user asks to sync whatever is at the path now.
+                live.apply(transitions.note_storage, "")
+            # A record is obsolete in four cases: its share was deleted and this folder would publish it
+            # anew, it is a download of another share, another installation has synced the files since, or none
+            # of its files is left and this folder can download them again.
             is_obsolete = copy.is_removed and folder.publishes
             is_obsolete |= not is_wanted and not copy.is_source
+            if is_new and folder.is_two_way:
+                is_obsolete |= await asyncio.to_thread(installations.is_taken_over, copy)
             if not is_obsolete and is_wanted and folder.receives and copy.base is not None:
                 is_obsolete = not await asyncio.to_thread(self._has_any_path, copy)
             if is_obsolete and not (
@@ -345,7 +360,7 @@ class Folders:
             ):
                 async with copies.suspended(live):
                     await copies.forget(live)
-            elif live.is_saved and live.copy.synced_as != copy.synced_as:
+            elif live.is_saved and live.copy != copy:
                 await copies.save(live)
 
     async def _apply_new_options(
@@ -428,6 +443,7 @@ class Folders:
                     await copies.forget(live)  # Otherwise `status` would report it as missing forever.
         if folder.command:
             await self._hooks.end(folder)
+        await asyncio.to_thread(installations.release, folder.path, self._store.home.folder)
         with suppress(OSError):  # The directory is checked again before it can become a mirror once more.
             await asyncio.to_thread(metadata.mirror_marker(folder).unlink)
 
@@ -440,7 +456,7 @@ class Folders:
 
     # --- moving ---------------------------------------------------------------------------------
 
-    async def _has_moved(self, folder: FolderConfig, path: str) -> bool:
+    async def has_moved(self, folder: FolderConfig, path: str) -> bool:
         """Whether a synced folder is gone, and its files are at `path`."""
         if await asyncio.to_thread(os.path.lexists, folder.path):
             return False
@@ -554,7 +570,7 @@ class Folders:
             await asyncio.to_thread(sqlite_files.require_closed, folder.path)
             if not await asyncio.to_thread(relocation.is_exact_copy, Path(folder.path), Path(path)):
                 raise errors.move_target_exists(folder, path)
-        elif not await self._has_moved(folder, path):
+        elif not await self.has_moved(folder, path):
             raise errors.move_target_exists(folder, path)
 
     def _has_any_path(self, copy: WorkingCopy) -> bool:

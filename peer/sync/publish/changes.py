@@ -30,6 +30,7 @@ from peer.sync.scan.scanner import Scanner
 from peer.sync.state import transitions
 from peer.sync.state.copies import WorkingCopies
 from peer.sync.state.live_copy import LiveCopy
+from peer.sync.state.local_state import Observation
 from state_machine.schema.lineage import Lineage, next_lineage
 
 
@@ -83,7 +84,7 @@ class ChangePublisher:
             overdue_paths=live.local.left_out_before(time.monotonic() - self._timings.conflict_seconds),
         )
         manifest, updates, carried, needs_update = await asyncio.to_thread(
-            self._build, situation, delays, parent, changes, busy, lineage
+            self._build, situation, live.local.observation, delays, parent, changes, busy, lineage
         )
         # This precedes the request, so that it is saved with the pending version, and also holds if the response is lost.
         if needs_update:
@@ -132,6 +133,7 @@ class ChangePublisher:
     def _build(
         self,
         situation: Situation,
+        observation: Observation,
         delays: next_version.Delays,
         parent: Manifest | None,
         changes: RowChanges,
@@ -154,6 +156,9 @@ class ChangePublisher:
         if parent is not None:
             carried = next_version.displace_files(tree, rows, changes, delays, parent, label_of)
         after, updates = next_version.apply_changes(tree, rows, changes)
+        if waiting := observation.sources_of(changes.keys() - updates.keys()):
+            changes = {path: change for path, change in changes.items() if path not in waiting}
+            after, updates = next_version.apply_changes(tree, rows, changes)
         if moves and parent is not None:
             label, selector = conflict_label(copy.user, time.time()), Selector(folder.selection)
             carried |= next_version.carry_along(after, updates, rows, moves, selector, parent, label)

@@ -89,8 +89,8 @@ class Hashing:
 
     async def hash_changes(self, live: LiveCopy) -> RowChanges:
         """Return the new rows of the settled changes. Files that change while they are read are left out."""
-        copy, local = live.copy, live.local
-        settled = {path: local.observation.changes[path] for path in local.disk.changes}
+        copy, local, observation = live.copy, live.local, live.local.observation
+        settled = {path: observation.changes[path] for path in local.disk.changes}
         files = {path: change for path, change in settled.items() if isinstance(change, ScannedFile)}
         # A ctime of -1 means that the file was too young for its timestamps to prove that it is unchanged.
         hashes = {
@@ -122,7 +122,12 @@ class Hashing:
         }
         local.hashes = hashes
 
-        changes = {path: change for path, change in settled.items() if not isinstance(change, ScannedFile)}
+        waiting = observation.sources_of(files.keys() - hashes.keys())
+        changes = {
+            path: change
+            for path, change in settled.items()
+            if not isinstance(change, ScannedFile) and path not in waiting
+        }
         if hasher.issues and not hashes and not changes:
             path, issue = min(hasher.issues.items())
             raise DeniedError(f"{path}: {issue.message}", code=issue.code)

@@ -12,6 +12,7 @@ import time
 from collections.abc import Callable, Collection, Container, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from itertools import chain
 from pathlib import Path
 from typing import Final
@@ -25,8 +26,10 @@ from peer.paths import (
     is_utf8,
     outermost_paths,
     parent_of,
+    path_in_share,
     with_ancestors,
 )
+from peer.patterns import Patterns
 from peer.storage import sqlite_files
 from peer.storage.hasher import ctime_to_record
 from peer.storage.ignores import IGNORED, is_rule_file
@@ -34,7 +37,7 @@ from peer.storage.index import ContentScope, FileStatus, Index, Row, Signature
 from peer.storage.plan import FOLDER_ROW, Selector
 from peer.storage.store import NO_RESOURCES, Store, open_in_copy
 from peer.storage.threads import OnRead
-from peer.storage.tree_walk import UNCHANGED_FILE, Scan, ScannedFile, scan
+from peer.storage.tree_walk import UNCHANGED_FILE, Scan, ScannedFile, ScanOptions, scan
 from peer.storage.untracked import untracked
 from peer.storage.updates.file_modes import stores_executable_bit
 from peer.sync.planning.consent import EARLIER_CHANGE
@@ -47,6 +50,8 @@ from peer.sync.private_paths import (
     saved_scan_options,
 )
 from peer.sync.scan.earlier_changes import find_earlier_changes
+from peer.sync.scan.held_moves import hold_sources
+from peer.sync.scan.watches import ScanWatches
 from peer.sync.state.local_state import Change, Observation
 from peer.sync.state.metadata import is_disk_unavailable
 from trimaran.chunks import HASH_BYTES
@@ -56,6 +61,11 @@ from trimaran.system.entries import Tree, is_link, link_status, path_status
 _OTHER_SPELLING: Final = PathIssue(
     "other-spelling",
     "this disk cannot tell its name from a secret, ignored or excluded one; rename or exclude it",
+)
+UNMOUNTED: Final = PathIssue(
+    "not-shareable",
+    "the group keeps the files that vanished from it while it was a mount point or was skipped; "
+    "to delete them, delete the directory",
 )
 _HELD: Final = {
     "deleted": PathIssue("mass-deletion", "its deletion waits for an answer"),
@@ -81,22 +91,23 @@ ALL_PATHS: Final = PathsWhere(lambda path: True)
 
 @dataclass
 class Comparison:
-    """One scan of a working copy. `run` blocks, changes nothing, and raises `OSError` if no file can be opened."""
+    """One scan of a working copy. `run` blocks, changes only the watches, and raises `OSError` if no file can be opened."""
 
     copy: WorkingCopy
     folder: FolderConfig | None
     store: Store
-    hashed: Mapping[str, tuple[Signature, int]]  # From the previous observation.
+    earlier: Observation  # The result of the previous scan.
     only: Collection[str] | None = None  # The subtrees to scan, or None for everything.
     suspect: Container[str] = ()  # Files to hash even if they look unchanged.
     on_read: OnRead | None = None  # Without it, nothing is hashed.
+    watches: ScanWatches | None = None  # Without them, nothing is watched.
 
     def run(self) -> Observation:
         """Compare the disk with the rows. The caller saves the result's `row_updates`."""
         copy, folder, index = self.copy, self.folder, self.store.index
-        saved = index.iter_rows(copy) if self.only is None else index.rows_around(copy, self.only).items()
         found = Observation()
-        rows = {path: self._check_file(path, row, found) if row.is_file else row for path, row in saved}
+        self._watch_root()
+        rows = self._check_rows(found)
         if folder is not None and is_disk_unavailable(copy, folder):
             found.presence = Presence.AWAY
         elif not copy.exists():
@@ -117,7 +128,32 @@ class Comparison:
                 found.extras = dict.fromkeys(untracked(tree, Path(copy.path), rows, Selector(Selection())))
         if folder is not None and folder.publishes and copy.held:
             self._separate_held(rows, found)
+        if self.watches is not None:
+            self.watches.finish(self.only)
         return found
+
+    def _watch(self, directory: str) -> None:
+        if self.watches is not None:
+            self.watches.add(directory)
+
+    def _watch_root(self) -> None:
+        """Watch the working copy, or else its parent, which reports when a file is replaced or a directory returns."""
+        watches = self.watches
+        if watches is not None and not (watches.add(self.copy.top) or watches.add("")) and self.copy.exists():
+            watches.problem = "its directory cannot be read"
+
+    def _check_rows(self, found: Observation) -> dict[str, Row]:
+        """Return the rows of the scanned subtrees, with the current status of each file."""
+        copy, index, rows = self.copy, self.store.index, {}
+        saved = (
+            index.iter_rows(copy) if self.only is None else sorted(index.rows_around(copy, self.only).items())
+        )
+        for path, row in saved:
+            # The walk comes later, and would miss an edit between the check of a file and the start of its watch.
+            if self.watches is not None and row.is_folder and not covering_path(path, copy.unscanned):
+                self.watches.add(path, is_visited=False)
+            rows[path] = self._check_file(path, row, found) if row.is_file else row
+        return rows
 
     def _separate_held(self, rows: Mapping[str, Row], found: Observation) -> None:
         """List the held changes in `found.held`, and turn those that wait for an answer into issues."""
@@ -144,6 +180,8 @@ class Comparison:
             on_disk = path_status(location)
             signature, ctime_ns = Signature.from_stat(on_disk), on_disk.st_ctime_ns
             status = FileStatus.CHANGED
+            if self.watches is not None and (on_disk.st_nlink > 1 or row.is_dereferenced):
+                self.watches.problem = f"{path_in_share(path) or path} can be changed through another path"
         looks_same = signature == row.signature and row.matches_ctime(ctime_ns) and path not in self.suspect
         is_as_recorded = looks_same and row.status is FileStatus.UNCHANGED
         has_mode = on_disk is not None and bool(on_disk.st_mode & stat.S_IXUSR) == row.executable
@@ -158,7 +196,7 @@ class Comparison:
         elif looks_same and row.status is not FileStatus.MISSING:
             # The file looks as it did when its row was written, so the recorded status still holds.
             status = row.status
-        elif self.hashed.get(path) == (signature, ctime_ns) and path not in self.suspect:
+        elif self.earlier.hashed.get(path) == (signature, ctime_ns) and path not in self.suspect:
             # An earlier scan hashed the file in this state, and found it changed.
             found.hashed[path] = signature, ctime_ns
         elif self.on_read is None:
@@ -206,12 +244,17 @@ class Comparison:
             )
         )
         unchanged = PathsWhere(lambda path: rows.get(path) is _UNCHANGED_ROW)
+        walk = replace(
+            options,
+            known=known,
+            shared=shared,
+            unchanged=unchanged,
+            skips_mounts=True,
+            before_listing=self._watch,
+        )
         try:
-            scanned = scan(
-                Path(copy.path),
-                replace(options, known=known, shared=shared, unchanged=unchanged, skips_mounts=True),
-                self.only,
-            )
+            scanned = scan(Path(copy.path), walk, self.only)
+            found.unselected = self._find_deselected(folder, scanned, rows, walk)
         except TrimaranError as error:
             found.issues[copy.top] = PathIssue(error.code, error.message)
             return
@@ -225,12 +268,14 @@ class Comparison:
             return
         _ignore_unstored_modes(scanned, rows)
         skipped = {*scanned.ignored, *scanned.issues}
-        differences = {
-            path: change
-            for path, change in _differences(scanned, rows).items()
-            if self._is_scanned(path) and not covering_path(path, skipped)
-            if path == copy.top or selector.selects(path, is_folder=_is_folder(change, rows.get(path)))
-        }
+        differences = {}
+        for path, change in _differences(scanned, rows).items():
+            if not self._is_scanned(path) or covering_path(path, skipped):
+                continue
+            if path == copy.top or selector.selects(path, is_folder=_is_folder(change, rows.get(path))):
+                differences[path] = change
+            elif isinstance(change, ScannedFile):
+                found.unselected[path] = None
         unscanned = self._drop_false_deletions(folder, scanned, rows, differences, found)
         leftovers = self._drop_leftovers(scanned, rows, differences, found)
         if (unscanned, leftovers) != (copy.unscanned, copy.leftovers):
@@ -247,6 +292,34 @@ class Comparison:
             if not is_unchanged and selector.selects(path) and selector.selects(path, is_folder=True):
                 found.issues[path] = issue
         found.ignored = scanned.ignored
+        if None in found.changes.values():
+            hold_sources(Path(copy.path), rows, found, self.earlier.outside(self.only))
+
+    def _find_deselected(
+        self, folder: FolderConfig, scanned: Scan, rows: Mapping[str, Row], options: ScanOptions
+    ) -> dict[str, None]:
+        """Return the new and edited files in the excluded parts of the group's version.
+
+        Other excluded paths are not the group's business, so they are not entered.
+        """
+        selector, base = Selector(folder.selection), self.copy.base
+        excluded = [path for path in scanned.ignored if selector.excludes(path, is_folder=True)]
+        if not excluded or base is None or (manifest := self.store.manifest(base.manifest_id)) is None:
+            return {}
+        roots = {path for path in excluded if manifest.has_path(path_in_share(path))}
+        if not roots:
+            return {}
+        subtrees = {path for path in roots if self._is_scanned(path)}
+        subtrees.update(path for path in self.only or () if covering_path(path, roots))
+        others = [
+            pattern
+            for pattern in options.exclude
+            if not any(map(partial(Patterns([pattern]).match, is_folder=True), map(path_in_share, roots)))
+        ]
+        inside = scan(scanned.path, replace(options, exclude=others, allow_secrets=["*"]), subtrees)
+        _ignore_unstored_modes(inside, rows)
+        differences = _differences(inside, {path: rows[path] for path in inside.files if path in rows})
+        return {path: None for path, change in differences.items() if isinstance(change, ScannedFile)}
 
     def _is_scanned(self, path: str) -> bool:
         return self.only is None or covering_path(path, self.only) is not None
@@ -262,13 +335,19 @@ class Comparison:
         """Drop the missing paths that were not synced when they disappeared. Return the new `copy.unscanned`.
 
         Such a path stays missing while it is ignored, and is stale afterwards. A send-only folder cannot download it
-        again, so there it then becomes a deletion.
+        again, so there it waits until the user deletes the directory that could not be scanned.
         """
         earlier, ignores = self.copy.unscanned, ignores_of(self.copy, folder)
         missing = {path for path, change in differences.items() if change is None}
         ignored = {path for path in missing if ignores.is_ignored(path, is_folder=rows[path].is_folder)}
-        stale = {path for path in missing - ignored if folder.receives and covering_path(path, earlier)}
-        found.stale |= dict.fromkeys(stale)
+        stale = {path for path in missing - ignored if covering_path(path, earlier)}
+        if folder.receives:
+            found.stale |= dict.fromkeys(stale)
+        else:
+            remaining = earlier.intersection(with_ancestors(stale)).intersection(scanned.folders)
+            stale = {path for path in stale if covering_path(path, remaining)}
+            found.issues |= dict.fromkeys(remaining, UNMOUNTED)
+            ignored |= remaining
         for path in missing.intersection(with_ancestors(ignored | stale)):
             del differences[path]
         skipped = (
@@ -313,7 +392,7 @@ class Comparison:
                 is_changed = is_selected and not _matches_row(tree, path, row, copy.storage_root)
                 if is_changed and not covering_path(path, copy.hook_output):
                     found.changes[path] = None
-            added = untracked(tree, Path(copy.path), rows, selector, self.only) if rows else []
+            added = untracked(tree, Path(copy.path), rows, selector, self.only, self._watch) if rows else []
         additions = found.changes if is_mirror else found.added
         additions.update({path: None for path in added if not covering_path(path, copy.hook_output)})
 

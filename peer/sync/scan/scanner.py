@@ -2,15 +2,14 @@
 
 A scan holds the working copy's lock, so it never sees a half-applied update. Its result is in `LiveCopy.local`.
 
-A working copy is *watched* if its last full scan began after reliable file system events had started. Events
-then keep its observation current, so it needs full scans less often.
+Each scan also sets up the watches of the directories that it visits. If they are complete, events keep the
+observation current, so full scans are needed less often.
 """
 
 from __future__ import annotations
 
 import asyncio
 import math
-import os
 import time
 from collections.abc import Awaitable, Callable, Collection, Container, Iterable, Mapping, Sequence
 from contextlib import suppress
@@ -33,11 +32,13 @@ from peer.sync.change_log import log_unpublishable
 from peer.sync.planning.situation import Presence
 from peer.sync.scan.comparison import Comparison, files_as_recorded
 from peer.sync.scan.earlier_changes import has_lost_file, next_held
+from peer.sync.scan.held_moves import held_sources
+from peer.sync.scan.watches import Watches
 from peer.sync.state import transitions
 from peer.sync.state.copies import WorkingCopies
 from peer.sync.state.live_copy import LiveCopy
 from peer.sync.state.local_state import Observation
-from peer.sync.state.relocation import check_marker
+from peer.sync.state.relocation import check_marker, check_storage
 from trimaran.tasks import AsyncCallback, assert_on_event_loop, finish_in_thread, wait_for_event
 
 PAUSE_SECONDS_MAX: Final = 3600.0
@@ -45,8 +46,8 @@ COPIES_PER_JOB: Final = 100  # Handing a job to a thread costs more than scannin
 PATHS_MAX: Final = 2_000  # With more changed paths, one full scan is cheaper.
 LOCKED_RETRY_FACTOR: Final = 3  # A locked file is tried again after this many times `settle_seconds`.
 SCHEDULED_PAUSE_SECONDS_MAX: Final = 10.0  # The longest pause after a scheduled scan.
-# A scan waits at most this long for the watcher, which a hung disk can delay.
-WATCHER_WAIT_SECONDS: Final = 1.0
+# A folder that lacks watches keeps to the interval of the periodic scan, unless scanning would take more of the time.
+UNWATCHED_SCAN_SHARE_MAX: Final = 0.2
 
 
 @dataclass
@@ -67,6 +68,7 @@ class Scanner:
     _store: Store
     _offers: Offers
     _copies: WorkingCopies
+    _watches: Watches
     _scan_threads: FileThreads
     _tasks: Supervisor
     _timings: Timings
@@ -143,8 +145,6 @@ class Scanner:
             copy, local = live.copy, live.local  # `sync move` replaces both while it holds the lock.
             if live not in self._copies:
                 return
-            if local.disk.presence is Presence.UNKNOWN and live.synced_folder is not None:
-                await wait_for_event(self._copies.watcher_ready, WATCHER_WAIT_SECONDS)
             if paths and len(paths) > PATHS_MAX and not suspect and _allows_partial_scan(live, paths):
                 paths = await self._without_own_writes(live, paths)
             comparison, started_at = self._comparison(live), time.monotonic()
@@ -153,13 +153,14 @@ class Scanner:
             def compare(on_read: OnRead) -> Observation:
                 # `Comparison` hashes files only if it has this callback, which raises on cancellation.
                 comparison.on_read = on_read if may_hash else None
-                if check_marker(self._store.index, live):
+                check_storage(self._store.index, live)
+                if check_marker(self._store, live):
                     comparison.only = None
+                comparison.copy = live.copy
                 found = comparison.run()
                 if comparison.only is not None and has_lost_file(local.observation, found, comparison.only):
                     comparison.only = None
                     found = comparison.run()
-                local.is_mount_point |= os.path.ismount(copy.path)
                 log_unpublishable(copy, found.issues, local.observation.issues)
                 return found
 
@@ -249,7 +250,9 @@ class Scanner:
 
     def _comparison(self, live: LiveCopy) -> Comparison:
         folder = self._copies.effective_folder(live)
-        return Comparison(live.copy, folder, self._store, live.local.observation.hashed)
+        return Comparison(
+            live.copy, folder, self._store, live.local.observation, watches=self._watches.begin_scan(live)
+        )
 
     def _subtrees(self, live: LiveCopy, paths: Collection[str] | None) -> set[str] | None:
         """Return the disjoint subtrees to scan, or None for a full scan."""
@@ -258,17 +261,11 @@ class Scanner:
         ruled = filter(None, map(parent_of, filter(is_rule_file, paths)))  # Their ignore rules have changed.
         known: Collection[str] = live.local.observation.changes
         # Checking so many changes again would walk the whole tree, although an event reports any that differs.
-        if len(known) > PATHS_MAX and self._is_watched(live):
+        if len(known) > PATHS_MAX and self._watches.are_complete(live):
             known = ()
-        subtrees = outermost_paths({*paths, *ruled, *known, *live.local.unreported})
+        sources = held_sources(live.local.observation)  # An event at the target of a move may release it.
+        subtrees = outermost_paths({*paths, *ruled, *known, *sources, *live.local.unreported})
         return None if live.copy.top in subtrees or len(subtrees) > PATHS_MAX else subtrees
-
-    def _is_watched(self, live: LiveCopy) -> bool:
-        folder = live.synced_folder
-        # A disk that is mounted in a group folder may be a network disk.
-        if folder is None or (live.local.is_mount_point and folder.is_group_folder):
-            return False
-        return self._copies.watched_since.get(folder, math.inf) <= live.local.scanned_at
 
     def _record(self, live: LiveCopy, found: Observation, started_at: float | None) -> None:
         """Store a complete observation, and wake the reconciler. `started_at` is None after a partial scan.
@@ -295,7 +292,7 @@ class Scanner:
         for live in copies:
             if live.local.disk.presence is Presence.UNKNOWN and live in self._scheduled:
                 await wait_for_event(self._scheduled[live].has_run)
-        await self.scan_all([live for live in copies if not self._is_watched(live)])
+        await self.scan_all([live for live in copies if not self._watches.are_complete(live)])
 
     async def scan_all(self, copies: Iterable[LiveCopy], *, skips_locked: bool = False) -> None:
         """Scan working copies completely. Files that must be hashed are left to the background.
@@ -308,7 +305,7 @@ class Scanner:
         for start in range(0, len(wanted), COPIES_PER_JOB):
             batch, started_at = wanted[start : start + COPIES_PER_JOB], time.monotonic()
             for live, found in zip(batch, await self._compare_without_locks(batch), strict=True):
-                if found == live.local.observation:  # An error gives None, which counts as a change.
+                if found == live.local.observation and not _needs_storage_check(live):  # An error gives None.
                     if live.local.disk.presence is Presence.UNKNOWN:  # This is the first scan.
                         self._record(live, found, started_at)
                     live.local.note_scan(found, started_at)
@@ -351,7 +348,6 @@ class Scanner:
         Each folder is scanned by a task of its own, so that a slow or hung disk delays no other folder.
         """
         if not self._have_first_scans_begun.is_set():  # A restart must not repeat the scan of every folder.
-            await wait_for_event(self._copies.watcher_ready, WATCHER_WAIT_SECONDS)
             for path, copies in self._copies_by_folder().items():
                 self._first_scans[path] = asyncio.Event()
                 self._start_scan(path, partial(self._scan_first, path, copies))
@@ -382,8 +378,7 @@ class Scanner:
     ) -> None:
         """Scan the working copies of one folder that are due, and then pause.
 
-        A watched working copy is scanned only hourly while it is quiet. A burst of events can overflow the kernel's
-        queue, so any activity is followed by a scan in the next round.
+        A working copy with complete watches is scanned only hourly while it is quiet.
         """
         started_at = time.monotonic()
         due = [
@@ -391,7 +386,7 @@ class Scanner:
             for live in copies
             # A first scan is running, or follows the running step. A second one would only slow it down.
             if not (live.lock.locked() and live.local.disk.presence is Presence.UNKNOWN)
-            if not (live.local.is_quiet and self._is_watched(live))
+            if not (live.local.is_quiet and self._watches.are_complete(live))
             or started_at - live.local.scanned_at > PAUSE_SECONDS_MAX
         ]
         await self.scan_all(due, skips_locked=True)
@@ -399,7 +394,10 @@ class Scanner:
             if folder.path == path:
                 await scan_top_level(folder)
         # Pause for a multiple of the scan's duration, which bounds the load that a large folder causes.
-        seconds = self._timings.rescan_pause_factor * (time.monotonic() - started_at)
+        scan_seconds = time.monotonic() - started_at
+        seconds = self._timings.rescan_pause_factor * scan_seconds
+        if any(map(self._watches.problem, copies)):
+            seconds = min(seconds, scan_seconds / UNWATCHED_SCAN_SHARE_MAX - self._timings.rescan_seconds)
         await asyncio.sleep(min(seconds, PAUSE_SECONDS_MAX - self._timings.rescan_seconds))
 
 
@@ -407,6 +405,13 @@ def _allows_partial_scan(live: LiveCopy, paths: Container[str]) -> bool:
     folder, is_present = live.synced_folder, live.local.disk.presence is Presence.PRESENT
     return (
         folder is not None and not folder.undoes_local_changes and is_present and live.copy.top not in paths
+    )
+
+
+def _needs_storage_check(live: LiveCopy) -> bool:
+    """Whether a scan may record another storage, which only a scan under the lock can do."""
+    return live.own_folder is not None and (
+        live.local.disk.presence is Presence.AWAY or not live.copy.storage
     )
 
 

@@ -70,9 +70,6 @@ class WorkingCopies:
     def __post_init__(self) -> None:
         self.request_lock = KeyedLocks()  # Serializes the commands for one group and name.
         self.folders_changed = asyncio.Event()
-        self.watcher_ready = asyncio.Event()  # Clear while `Watcher` has yet to start watching a new folder.
-        # The folders whose changes are reported reliably, and the monotonic time since which they have been.
-        self.watched_since: dict[FolderConfig, float] = {}
         self.by_id: dict[int, LiveCopy] = {}
         self.folders: dict[tuple[GroupKey, str], FolderConfig] = {}  # By group and path.
         self.running: set[LiveCopy] = set()  # The working copies that have a running step.
@@ -199,7 +196,6 @@ class WorkingCopies:
         assert_on_event_loop()
         self.folders[folder.group, folder.path] = folder
         self.folders_changed.set()
-        self.watcher_ready.clear()
 
     def create(self, group: GroupKey, name: str, path: Path, head: t.FileView | None = None) -> LiveCopy:
         """Add a working copy that has no files yet. It is not saved."""

@@ -7,15 +7,15 @@ A change has *settled* when its file has looked the same for `Timings.settle_sec
 from __future__ import annotations
 
 import math
-from collections.abc import Collection, Container
+from collections.abc import Collection, Container, Iterable
 from dataclasses import dataclass, field
-from typing import TypeAlias, TypeVar
+from typing import Final, TypeAlias, TypeVar
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from peer.home.records import PathIssue
-from peer.paths import covering_path
+from peer.paths import covering_path, with_ancestors
 from peer.storage.ignores import is_rule_file
 from peer.storage.index import Row, RowChanges, Signature
 from peer.storage.tree_walk import ScannedFile
@@ -26,6 +26,19 @@ T = TypeVar("T")
 # What is now at a changed path: a file or link, `FOLDER_ROW` for a directory, or None if it was deleted.
 # Modes that do not publish use None for every change.
 Change: TypeAlias = ScannedFile | Row | None
+# The fields of `Observation` that a partial scan fills in only for its own subtrees.
+_BY_PATH: Final = (
+    "modified",
+    "changes",
+    "added",
+    "conflicts",
+    "issues",
+    "ignored",
+    "unselected",
+    "held",
+    "stale",
+    "hashed",
+)
 
 
 class Observation(Struct):
@@ -40,6 +53,7 @@ class Observation(Struct):
     conflicts: dict[str, None] = {}  # The conflict copies. Dictionaries with None values serve as sets here.
     issues: dict[str, PathIssue] = {}  # The paths that cannot be published, and why.
     ignored: dict[str, PathIssue] = {}  # The paths that are left out on purpose.
+    unselected: dict[str, None] = {}  # The new and edited files that only the selection keeps on this device.
     held: dict[str, Change] = {}  # The changes that `WorkingCopy.held` covers.
     stale: RowChanges = {}  # The differences that are not edits, with the rows that would describe the disk.
     # New values for `WorkingCopy.unscanned` and `leftovers`, if they have changed.
@@ -52,19 +66,33 @@ class Observation(Struct):
 
     def mentions(self, path: str) -> bool:
         """Whether the path was found to be changed, untracked or left out."""
-        return any(
-            path in paths
-            for paths in (self.modified, self.changes, self.added, self.issues, self.ignored, self.stale)
+        return any(path in getattr(self, name) for name in _BY_PATH)
+
+    def sources_of(self, paths: Iterable[str]) -> set[str]:
+        """Return the deletions that must wait for these changes, because they are the other halves of moves."""
+        inodes = {
+            file.signature.inode for file in map(self.changes.get, paths) if isinstance(file, ScannedFile)
+        }
+        deleted = {path for path, change in self.changes.items() if change is None}
+        moved = (
+            path for path in deleted & self.modified.keys() if self.modified[path].signature.inode in inodes
         )
+        return deleted.intersection(with_ancestors(moved))
+
+    def outside(self, subtrees: Container[str] | None) -> Observation:
+        """Return what was found outside these subtrees. None stands for everything."""
+        if subtrees is None:
+            return Observation()
+
+        def remainder(found: dict[str, T]) -> dict[str, T]:
+            return {path: value for path, value in found.items() if not covering_path(path, subtrees)}
+
+        return replace(self, **{name: remainder(getattr(self, name)) for name in _BY_PATH})
 
     def completed_by(self, earlier: Observation, scanned: Container[str]) -> Observation:
         """Complete the observation of the `scanned` subtrees with what an earlier one found elsewhere."""
-
-        def merged(old: dict[str, T], new: dict[str, T]) -> dict[str, T]:
-            return {path: value for path, value in old.items() if not covering_path(path, scanned)} | new
-
-        names = ("modified", "changes", "added", "conflicts", "issues", "ignored", "held", "stale", "hashed")
-        return replace(self, **{name: merged(getattr(earlier, name), getattr(self, name)) for name in names})
+        rest = earlier.outside(scanned)
+        return replace(self, **{name: getattr(rest, name) | getattr(self, name) for name in _BY_PATH})
 
 
 class _Timing(Struct):
@@ -91,7 +119,6 @@ class LocalState:
     scanned_at: float = -math.inf  # The monotonic time at which the last full scan began.
     # Whether no partial scan has followed that scan, and it found neither changes nor issues.
     is_quiet: bool = False
-    is_mount_point: bool = False  # A scan has seen a disk mounted at the working copy's path.
     _timings: dict[str, _Timing] = field(default_factory=dict)
 
     @property
@@ -142,6 +169,7 @@ class LocalState:
         # A slow `rm -r` is judged as a whole, so that the loss guard can hold all of it.
         if any(found.changes[path] is None for path in timings.keys() - ready):
             ready = {path for path in ready if found.changes[path] is not None}
+        ready -= found.sources_of(timings.keys() - ready)
         is_same = (ready, found.presence) == (set(self.disk.changes), self.disk.presence) and all(
             before.changes.get(path) == found.changes[path] for path in ready
         )

@@ -14,10 +14,11 @@ from pathlib import Path
 
 from peer.home.records import FolderConfig, MetadataPlace, WorkingCopy
 from peer.paths import METADATA_FOLDER, staging_name, storable_name
-from peer.sync.state import transitions
+from peer.sync.state import installations, transitions
 from peer.sync.state.folder_settings import has_content
 from peer.sync.state.live_copy import LiveCopy
 from trimaran.system.entries import is_link
+from trimaran.system.mounts import storage_id
 from trimaran.system.ownership import make_own_folder
 
 
@@ -81,11 +82,24 @@ def mirror_marker(folder: FolderConfig) -> Path:
     return path / METADATA_FOLDER / f"mirror-of-{group}"
 
 
+def is_on_other_storage(copy: WorkingCopy) -> bool:
+    """Whether a mount has come or gone at or above a working copy, so that its path leads to other files."""
+    try:
+        return bool(copy.storage) and storage_id(copy.path) != copy.storage
+    except OSError:
+        return True
+
+
 def is_disk_unavailable(copy: WorkingCopy, folder: FolderConfig) -> bool:
-    """Whether the disk of a synced working copy seems to be unmounted. An empty mount point must not be filled."""
+    """Whether what is at a synced working copy's path is not this device's to sync, so that nothing may read or fill it.
+
+    Its disk seems to be unmounted or covered, or another installation has taken it over.
+    """
     try:
         if folder.is_group_folder:
             return not (copy.parent / METADATA_FOLDER).is_dir()
+        if is_on_other_storage(copy) or (folder.is_two_way and installations.is_taken_over(copy)):
+            return True
         if has_content(copy.path):  # The metadata directory counts, and `rm -r folder/*` spares it.
             return False
         if folder.undoes_local_changes:

@@ -1,4 +1,4 @@
-"""Recognizes a synced folder that was moved or restored from a backup, and adjusts its records.
+"""Recognizes a synced folder that was moved, mounted anew or restored from a backup, and adjusts its records.
 
 A working copy that merges has a marker in its folder's metadata directory. The marker is named after the working copy
 and contains its generation, and it travels with the files. If it is current, the differences from the rows are the
@@ -24,17 +24,42 @@ from peer.paths import METADATA_FOLDER, is_housekeeping, path_in_share
 from peer.storage.index import Index, Signature
 from peer.storage.store import Store
 from peer.storage.updates.file_modes import stores_executable_bit
-from peer.sync.state import transitions
+from peer.sync.state import installations, metadata, transitions
 from peer.sync.state.live_copy import LiveCopy
 from trimaran.system.durable_files import write_durably
 from trimaran.system.entries import is_link, link_status, remove_tree
+from trimaran.system.mounts import storage_id
 
 
 def marker_path(copy: WorkingCopy, folder: FolderConfig) -> Path:
-    return Path(copy.path if folder.is_single_share else copy.parent, METADATA_FOLDER, f"base-{copy.id}")
+    return Path(
+        copy.path if folder.is_single_share else copy.parent,
+        METADATA_FOLDER,
+        f"{installations.MARKER_PREFIX}{copy.id}",
+    )
 
 
-def check_marker(index: Index, live: LiveCopy) -> bool:
+def check_storage(index: Index, live: LiveCopy) -> None:
+    """Record the storage of a single share, unless it has changed and lacks the working copy's files.
+
+    The caller holds the working copy's lock.
+    """
+    copy, folder = live.copy, live.own_folder
+    with suppress(OSError):  # The scan then finds the disk unavailable.
+        if folder is None or (storage := storage_id(copy.path)) == copy.storage:
+            return
+        if copy.storage and copy.base is not None and copy.base.size_bytes:
+            is_mirror = folder.undoes_local_changes and metadata.mirror_marker(folder).exists()
+            if not (is_mirror or is_same_folder(index, [copy], folder, folder.path)):
+                return
+        elif not copy.exists() or metadata.is_disk_unavailable(replace(copy, storage=""), folder):
+            return
+        live.apply(transitions.note_storage, storage)
+        if live.is_saved:
+            live.commit(None, transitions.keep)
+
+
+def check_marker(store: Store, live: LiveCopy) -> bool:
     """Return whether a working copy's files have come from an older backup, and create its marker if it has none.
 
     For a backup, the rows that differ from the disk are deleted. The caller holds the working copy's lock. Raises
@@ -42,9 +67,12 @@ def check_marker(index: Index, live: LiveCopy) -> bool:
     """
     if (marker := _writable_marker(live)) is None:
         return False
+    if live.own_folder is not None and live.own_folder.is_two_way:
+        with suppress(OSError):
+            installations.claim(live.copy.path, store.home.folder)
     if is_restored := _is_outdated(live, marker):
         live.replay_journal()
-        live.commit(dict.fromkeys(_differing_paths(index, live.copy)), transitions.note_restore)
+        live.commit(dict.fromkeys(_differing_paths(store.index, live.copy)), transitions.note_restore)
     # If paths are unreported, a replayed journal may have changed the rows. As after an update, the backups that were
     # made before must then become outdated.
     if (
@@ -70,7 +98,7 @@ def advance_marker(live: LiveCopy) -> None:
 
 def _writable_marker(live: LiveCopy) -> Path | None:
     folder = live.synced_folder
-    if folder is None or not folder.merges:
+    if folder is None or not folder.merges or metadata.is_disk_unavailable(live.copy, folder):
         return None
     marker = marker_path(live.copy, folder)
     return marker if os.access(marker.parent, os.W_OK) else None
@@ -89,6 +117,9 @@ def _is_outdated(live: LiveCopy, marker: Path) -> bool:
 def _write_next_generation(live: LiveCopy, marker: Path) -> None:
     # The clock keeps the numbers rising after `join_folder` has reset the count.
     generation = max(live.copy.generation + 1, time.time_ns())
+    if not live.copy.generation and live.own_folder is not None:
+        # The markers of an earlier installation must be older, whatever its clock said.
+        generation = max(generation, *installations.generations(live.copy.path).values(), 0) + 1
     write_durably(marker, str(generation).encode())
     live.apply(transitions.note_generation, generation)
 

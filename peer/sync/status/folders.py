@@ -18,8 +18,9 @@ from msgspec.structs import replace
 from cluster.api import types as t
 from peer.home.records import FolderConfig, PathIssue
 from peer.home.state_db import StateDatabase
-from peer.paths import METADATA_FOLDER, base_name, conflict_original_path, is_housekeeping, is_utf8
+from peer.paths import base_name, conflict_original_path, is_housekeeping, is_utf8
 from peer.storage.plan import Selector
+from peer.storage.store import Store
 from peer.storage.threads import Author, FileThreads
 from peer.sync.exec_hooks.hooks import Hooks
 from peer.sync.planning.situation import Presence, Status
@@ -27,16 +28,18 @@ from peer.sync.planning.statuses import FOLDER_PAUSED, STARTING, SYNCED_ELSEWHER
 from peer.sync.planning.targets import why_mode_is_unsupported
 from peer.sync.planning.versions import has_version
 from peer.sync.reconciler import Reconciler
+from peer.sync.scan.comparison import PathsWhere
+from peer.sync.scan.watches import Watches
 from peer.sync.state.copies import WorkingCopies
 from peer.sync.state.live_copy import LiveCopy
 from peer.sync.status.deletions import deletion_notices
+from peer.sync.status.places import PlaceProblem, place_problem
 from peer.sync.status.questions import QUESTIONS, open_questions
 from peer.sync.status.reporter import Reporter
 from peer.sync.status.transfers import known_state
 from peer.tracker.agent import TrackerAgent
 from trimaran.hints import command_line
 from trimaran.reports import OPTION_FLAGS, Conflict, SkippedShare, SyncFolder, SyncState
-from trimaran.system.paths import real_path
 from trimaran.tasks import TaskSet
 
 PATHS_MAX: Final = 100  # The maximum number of unpublished or missing paths in the report of a folder.
@@ -71,7 +74,9 @@ class FolderShare(NamedTuple):
 @dataclass(eq=False)
 class FolderReports:
     _agent: TrackerAgent
+    _store: Store
     _copies: WorkingCopies
+    _watches: Watches
     _hooks: Hooks
     _reconciler: Reconciler
     _reporter: Reporter
@@ -118,7 +123,7 @@ class FolderReports:
                 reason_code="disk-stalled",
                 reason="its disk does not respond",
             )
-        unavailable, entries = probed
+        misplaced, entries = probed
         # A command may have changed the settings meanwhile, and the old ones have no working copies.
         folder = self._copies.folders.get((folder.group, folder.path), folder)
         mirrored = {live.copy.path for live in self._copies.in_folder(folder) if self._is_mirrored(live)}
@@ -130,8 +135,10 @@ class FolderReports:
                 if conflict.path not in mirrored
             ],
             unlisted_reason=self._reporter.rejection(folder.group.name),
+            unwatched_reason=max(map(self._watches.problem, self._copies.in_folder(folder)), default=""),
+            moved_to=misplaced.moved_to if misplaced else "",
         )
-        if (problem := self._folder_problem(folder, unavailable)) is not None:
+        if (problem := self._folder_problem(folder) or (misplaced.status if misplaced else None)) is not None:
             present = sum(live.copy.base is not None for live in self._copies.in_folder(folder))
             # After a loss of access, the files are still on disk. With any other problem, none are counted.
             present = present if problem.code in ("access-lost", "login-ended") else 0
@@ -152,6 +159,7 @@ class FolderReports:
                     report.deletions.extend(deletion_notices(live))
                 disk = live.local.disk
                 changed = (*disk.changes, *disk.busy, *disk.added) if not folder.undoes_local_changes else ()
+                changed += tuple(live.local.observation.unselected)
                 report.unpublished.extend(
                     (live.copy.parent / path).as_posix() for path in islice(changed, PATHS_MAX)
                 )
@@ -213,11 +221,15 @@ class FolderReports:
             report = replace(report, reason_code="daemon-stalled", reason=reason)
         return replace(report, sync_state=state)
 
-    async def _probe_disk(self, folder: FolderConfig) -> tuple[str, list[Path]] | None:
-        """Return a folder's `_unavailable_reason` and `_top_level_entries`, or None if its disk does not respond."""
+    async def _probe_disk(self, folder: FolderConfig) -> tuple[PlaceProblem | None, list[Path]] | None:
+        """Return a folder's `place_problem` and `_top_level_entries`, or None if its disk does not respond."""
+        copies = [live.copy for live in self._copies.in_folder(folder)]
+        in_use = PathsWhere(
+            lambda path: any(copy.path == path for copy in list(self._copies.records.values()))
+        )
 
-        def probe(_: object) -> tuple[str, list[Path]]:
-            return _unavailable_reason(folder), _top_level_entries(folder)
+        def probe(_: object) -> tuple[PlaceProblem | None, list[Path]]:
+            return place_problem(self._store.index, folder, copies, in_use), _top_level_entries(folder)
 
         # With a quota of its own, a folder's probes neither wait for scans nor fill the pool while they hang.
         task = self._probes.start(self._scan_threads.run(probe, author=Author(folder.path, "status")))
@@ -227,8 +239,8 @@ class FolderReports:
         finally:
             task.cancel()
 
-    def _folder_problem(self, folder: FolderConfig, unavailable: str) -> Status | None:
-        """Return why nothing in a folder can be synced, or None. `unavailable` comes from `_unavailable_reason`."""
+    def _folder_problem(self, folder: FolderConfig) -> Status | None:
+        """Return why nothing in a folder can be synced, whatever is on its disk, or None."""
         view = self._agent.views.get(folder.group)
         if self._agent.credentials.is_former_group(*folder.group):
             again = command_line("sync add", folder.group.name)
@@ -248,8 +260,6 @@ class FolderReports:
         # During an outage, the saved view is good enough to list the local changes.
         if not view.is_loaded and not self._agent.is_outage_confirmed:
             return FOLDER_PAUSED if folder.is_paused else STARTING
-        if unavailable:
-            return Status(SyncState.BLOCKED, "directory-missing", unavailable)
         return None
 
     def _unshared_entries(self, folder: FolderConfig, entries: list[Path]) -> Iterator[str]:
@@ -353,19 +363,3 @@ def _conflict_copy(path: Path, original: str) -> Conflict:
         reason=f"a conflicting version of {base_name(original)}; merge it, and delete this copy",
         original=path.with_name(base_name(original)).as_posix(),
     )
-
-
-def _unavailable_reason(folder: FolderConfig) -> str:
-    """Return why a folder is not where it is expected, or "". Blocks."""
-    if folder.link and (target := real_path(folder.link)) != folder.path:
-        retry = command_line("sync add", folder.target)
-        return f"{folder.link} now leads to {target}, which is not shared yet; if this lasts, run `{retry}`"
-    try:
-        if folder.is_group_folder:
-            Path(folder.path, METADATA_FOLDER).stat()
-    except OSError as error:
-        return (
-            f"{folder.path} is gone, or its disk is not connected ({error.strerror}). If you deleted {METADATA_FOLDER} "
-            f"in it, add the synced folder again. If you moved it: {command_line('sync move', folder.target, 'DIR')}"
-        )
-    return ""

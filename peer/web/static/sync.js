@@ -18,6 +18,7 @@ import { Preview } from "/preview.js";
 import { useQuery } from "/queries.js";
 import { folderRoute, routeTo, shareRef } from "/routes.js";
 import { SYNC_EFFECTS, SelectionDialog, deselectedPaths, targetOf } from "/selective_sync.js";
+import { FilePicker } from "/sharing.js";
 import { showInFolder } from "/trash.js";
 
 const ITEMS_SHOWN = 5;
@@ -46,6 +47,8 @@ const STATES = {
 
 /** Whether only the command line may change a folder. */
 const isProtected = (folder) => Boolean(folder.command) || folder.mode === "mirror";
+const isMisplaced = (folder) =>
+  ["folder-moved", "deleted-locally", "directory-missing"].includes(folder.reason_code) && !isProtected(folder);
 const isSending = (folder) => folder.only_copies.length > 0 && folder.waiting_for.length > 0;
 const act = (action, folder) =>
   callAction(`sync.${action}`, { shared: targetOf(folder), path: folder.folder });
@@ -93,7 +96,13 @@ function stateOf(folder) {
   if (isIdle && hasOnlineReceiver) {
     return "sending";
   }
-  return folder.sync_state === "up-to-date" && isSending(folder) ? "unsent" : folder.sync_state;
+  if (folder.sync_state !== "up-to-date") {
+    return folder.sync_state;
+  }
+  if (isSending(folder)) {
+    return "unsent";
+  }
+  return folder.mode !== "receive-only" && folder.unpublished.length > 0 ? "unshared" : "up-to-date";
 }
 
 /** The worst state of the `folders`. `unshared` lists the local files near them that nothing will publish. */
@@ -190,7 +199,7 @@ function Activity({ folder }) {
   const asked = folder.questions.flatMap((question) => question.paths);
   const rows = [
     [
-      folder.mode === "receive-only" ? "Not shared" : "Not shared yet",
+      folder.mode === "receive-only" || folder.sync_state === "up-to-date" ? "Not shared" : "Not shared yet",
       names(
         folder.unpublished.filter((path) => !asked.includes(path)),
         totalIfCut(folder.unpublished),
@@ -199,6 +208,7 @@ function Activity({ folder }) {
     ["To download", names(folder.missing, folder.missing_count)],
     ["Latest version only here", formatList(folder.only_copies)],
     [isSending(folder) ? "Stay online for" : "Waiting for", awaitedDevices(folder)],
+    ["Scanned every minute", folder.unwatched_reason],
     ["Left out here", formatList(deselectedPaths(folder))],
     [
       "Ignored",
@@ -222,6 +232,9 @@ const pathProblem = (folder, issue) => ({
 
 /** The first path of a folder that does not reach this or another device, for the group's page. Synced folders lists all. */
 export function FirstProblem({ folder }) {
+  if (isMisplaced(folder)) {
+    return html`<${MisplacedFolder} folder=${folder}/>`;
+  }
   const issue = folder.conflicts.find(
     ({ code }) => code === "unstorable-elsewhere" || (folder.sync_state === "partial" && code !== "conflict"),
   );
@@ -252,6 +265,9 @@ function Items({ folder, members, mayWrite }) {
   if (folder.sync_state === "stalled") {
     shares.unshift({ title: "Syncing has stalled", reason: folder.reason });
   }
+  if (isMisplaced(folder)) {
+    return html`<${MisplacedFolder} folder=${folder}/>`;
+  }
   const items = [
     ...folder.questions.map(
       (question) => html`<${Question} key=${question.id} folder=${folder} question=${question}/>`,
@@ -268,6 +284,24 @@ function Items({ folder, members, mayWrite }) {
   ];
   return html`${items.slice(0, limit)}
     ${items.length > limit && html`<div><button class="small" onClick=${() => setLimit(limit * 4)}>Show more of ${items.length}</button></div>`}`;
+}
+
+/** A folder that is not at its path. If the daemon has not found it nearby, the user can say where it is. */
+function MisplacedFolder({ folder }) {
+  const [isPicking, setPicking] = useState(false);
+  const [, error, run, clearError] = useAction();
+  const follow = (path) => callAction("sync.move", { shared: targetOf(folder), path });
+  const { moved_to: movedTo } = folder;
+  const title = `${folder.name || folder.group} ${movedTo ? "was moved or renamed" : "is missing"}`;
+  const answer = movedTo ? ["Sync it there", () => follow(movedTo)] : ["I have moved it…", () => setPicking(true)];
+  return html`<${Item} title=${title} answers=${[answer]}>
+      ${movedTo ? html`It is now at <${SafeName}>${movedTo}<//>.` : highlightCommands(folder.reason)}<//>
+    ${error && html`<${ErrorNote} error=${error} onClose=${clearError}/>`}
+    ${
+      isPicking &&
+      html`<${FilePicker} title="Where is the folder now?" confirmLabel="Sync"
+        onChosen=${({ path }) => run(() => follow(path))} onClose=${() => setPicking(false)}/>`
+    }`;
 }
 
 /** One thing that needs attention. `answers` are pairs of a label and a function, and falsy ones are skipped. */

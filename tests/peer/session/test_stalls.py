@@ -159,18 +159,15 @@ async def test_a_disk_that_hangs_during_the_start_delays_no_other_folder(
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="optional: other systems reject such a name")
-async def test_notifications_return_after_a_name_that_is_not_utf8(
-    devices: Devices, tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
+async def test_a_name_that_is_not_utf8_is_watched_like_any_other(devices: Devices, tmp_path: Path) -> None:
     ana = await devices.add("ana", timings=WATCHFUL)
     await add_folders(ana, tmp_path, "archive")
     folder = tmp_path / "archive/folder"
     latin1 = folder / os.fsdecode(b"r\xe9sum\xe9.txt")
     latin1.write_text("text")
-    await until(lambda: "notifications are unavailable" in caplog.text)
+    await until_state(ana, "archive", SyncState.PARTIAL)
     latin1.rename(folder / "resume.txt")
     await until_published(ana, "boats/archive", "resume.txt")
-    await until(lambda: is_watching(os.getpid(), folder / "sub"), what="the folder is watched again")
 
 
 async def test_a_new_members_folder_is_watched(devices: Devices, tmp_path: Path) -> None:

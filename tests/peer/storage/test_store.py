@@ -12,6 +12,7 @@ from peer.manifest import FileEntry
 from peer.storage.index import NEW_TREE, FileStatus
 from peer.storage.plan import Policy
 from peer.sync.scan.comparison import Comparison
+from peer.sync.state.local_state import Observation
 from testkit.peers import receiver
 from testkit.peers.manifests import Shared, write_content
 from testkit.peers.receiver import CREW, Receiver
@@ -35,7 +36,7 @@ def test_a_link_does_not_confirm_a_guess(ben: Receiver, link: str, target: str, 
     assert not is_served(ben)
 
     # The status decides which pieces are announced, so it must not depend on the link's target either.
-    found = Comparison(ben.copy, None, ben.store, {}, on_read=lambda _: None).run()
+    found = Comparison(ben.copy, None, ben.store, Observation(), on_read=lambda _: None).run()
     assert found.modified["boat/a/b/c"].status is FileStatus.MISSING
 
     # An update that assembles a new tree has the same paths in its staging folder.
@@ -50,7 +51,7 @@ def test_the_root_of_a_working_copy_may_be_a_link(ben: Receiver) -> None:
     ben.target.symlink_to(ben.target.rename(ben.target.with_name("moved")))
     assert is_served(ben)
     assert (
-        not Comparison(ben.copy, None, ben.store, {}, suspect={"boat/a/b"}, on_read=lambda _: None)
+        not Comparison(ben.copy, None, ben.store, Observation(), suspect={"boat/a/b"}, on_read=lambda _: None)
         .run()
         .modified
     )

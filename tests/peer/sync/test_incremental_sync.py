@@ -21,6 +21,7 @@ from testkit.files import arrives, read, write
 from testkit.peers.devices import Device, Devices, fast
 from testkit.waiting import eventually, until
 from trimaran.reports import SyncMode, SyncState
+from trimaran.system import file_systems
 
 
 async def until_idle(*devices: Device) -> None:
@@ -94,10 +95,8 @@ async def test_a_first_sync_walks_a_large_tree_once_and_still_sees_later_changes
     sys.platform != "linux", reason="optional: only inotify is trusted to report every change"
 )
 async def test_a_send_only_folder_is_walked_once_to_publish_it_and_once_under_the_watcher(
-    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, walks: Counter[str]
+    devices: Devices, tmp_path: Path, walks: Counter[str]
 ) -> None:
-    # In a large folder, the watcher starts to catch up while `sync add` is still scanning.
-    monkeypatch.setattr(watcher, "STARTUP_SECONDS", 0)
     ana = await devices.add("ana")
     await ana.sync.add("boats/data", write(tmp_path / "data", {"photos/a": "a"}), mode="send-only")
     await until_idle(ana)
@@ -122,7 +121,6 @@ async def test_a_slow_first_scan_neither_blocks_the_start_nor_runs_twice(
         return scandir(path)
 
     monkeypatch.setattr(os, "scandir", slow)
-    monkeypatch.setattr(watcher, "STARTUP_SECONDS", 0)
     walks.clear()
     await ana.start()
     await ana.until_sync(lambda report: report.reason_code == "scanning")
@@ -139,7 +137,7 @@ async def test_a_slow_first_scan_neither_blocks_the_start_nor_runs_twice(
 async def test_only_a_folder_without_reliable_events_is_scanned_while_it_is_idle(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, walks: Counter[str]
 ) -> None:
-    monkeypatch.setattr(watcher, "reports_all_changes", lambda folder: folder.name == "local")
+    monkeypatch.setattr(file_systems, "reports_all_changes", lambda folder: folder.name == "local")
     ana = await devices.add("ana", timings=fast(rescan_seconds=0.05))
     for name in ("local", "network"):
         await ana.sync.add(f"boats/{name}", write(tmp_path / name, {f"{name}-photos/a": "a"}))
@@ -197,7 +195,6 @@ async def test_a_folder_that_returns_is_watched_again_before_any_periodic_check(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(watcher, "CHECK_SECONDS", 3600)
-    monkeypatch.setattr(watcher, "STARTUP_SECONDS", 0)
     ana = await devices.add("ana", timings=fast(rescan_seconds=3600))
     await ana.sync.add("boats/data", anas := write(tmp_path / "work/data", {"photos/a": "a"}))
     await until_idle(ana)

@@ -17,6 +17,7 @@ from cluster.client.errors import ApiProblem, UnknownOutcome
 from peer.manifest import FileEntry, Manifest
 from peer.storage.store import Store
 from peer.sync.scan import watcher
+from peer.sync.scan.watches import ScanWatches
 from testkit.files import arrives, names, read, write
 from testkit.peers.devices import Device, Devices, fails, fast
 from testkit.peers.fake_seeder import fake_seeder
@@ -415,19 +416,18 @@ async def test_a_new_directory_at_the_path_of_a_deleted_one_does_not_replace_the
 async def test_a_folder_that_is_missing_while_its_watch_is_set_up_is_still_watched(
     pair: Pair, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    away, follow_events = pair.bens.with_name("away"), watcher.Watcher._follow_events
-    is_added = asyncio.Event()
+    away, add = pair.bens.with_name("away"), ScanWatches.add
 
-    async def move_first(*arguments: Any, **options: Any) -> None:
-        monkeypatch.setattr(watcher.Watcher, "_follow_events", follow_events)
-        await is_added.wait()  # `sync add` would download a missing folder again.
+    def move_first(*arguments: Any, **options: Any) -> bool:
+        monkeypatch.setattr(ScanWatches, "add", add)
         pair.bens.rename(away)
-        await follow_events(*arguments, **options)
+        return add(*arguments, **options)
 
-    monkeypatch.setattr(watcher.Watcher, "_follow_events", move_first)
-    await pair.ben.sync.add("boats/campaign", pair.bens, busy_timeout_seconds=100)
-    is_added.set()
-    await pair.ben.until_sync(lambda report: report.reason_code == "deleted-locally")
+    await pair.ben.stop()
+    monkeypatch.setattr(watcher, "CHECK_SECONDS", 3600)
+    monkeypatch.setattr(ScanWatches, "add", move_first)
+    await pair.ben.start(timings=fast(rescan_seconds=3600))
+    await pair.ben.until_sync(lambda report: report.reason_code == "folder-moved")
     write(away.rename(pair.bens), later="later")
     await arrives(pair.anas / "later", "later")
 

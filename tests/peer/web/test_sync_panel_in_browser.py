@@ -220,3 +220,32 @@ async def test_a_stalled_or_stopped_daemon_is_not_up_to_date(
     await page.get_by_text("Trimaran is not running on this device").wait_for()
     await page.get_by_text("Unknown", exact=True).wait_for()
     assert await up_to_date.count() == 0
+
+
+async def test_a_renamed_folder_is_repaired_and_a_deselected_change_stays_listed(
+    devices: Devices, browser: Browser, home_folder: Path
+) -> None:
+    ana, ben = await devices.add("Ana"), await devices.add("Ben")
+    await ana.sync.add("boats/Campaign", write(home_folder / "anas", {"brief.md": "1", "raw/take": "1"}))
+    bens = home_folder / "Trimaran/boats/Campaign"
+    await ben.sync.add("boats/Campaign", bens, exclude=("/raw",))
+    await arrives(bens / "brief.md", "1")
+    page = await browser.open(await ben.ui())
+    await page.get_by_role("link", name="Up to date").first.wait_for()
+
+    renamed = bens.rename(bens.with_name("Campaign 2026"))
+    await page.get_by_text("Campaign was moved or renamed").wait_for()
+    await page.get_by_role("button", name="Add it").wait_for(state="detached")
+    await click(page, "Sync it there")
+    await page.get_by_role("link", name="Up to date").first.click()
+
+    write(home_folder / "Work/2026/old")
+    moved = renamed.rename(home_folder / "Work/2026/old/Final")
+    await click(page, "I have moved it…", "Work", "2026", "old", "Final", "Sync Final")
+    await ben.until_sync(lambda report: report.folder == str(moved))
+
+    write(moved, {"raw/new take": "2"})
+    await page.get_by_text("Some files not shared").wait_for()
+    await page.get_by_text("raw/new take").wait_for()
+    await assert_accessible(page)
+    assert [share.name for share in await ana.ls("boats")] == ["Campaign"]

@@ -1,0 +1,103 @@
+"""Holds back the deletion that is one half of a move, for as long as the other half cannot be published. Blocks.
+
+A file has moved if its inode is at or below a path that is held back. A file system may give the inode of a deleted file
+to a new one, but that mistake only delays the deletion.
+"""
+
+from __future__ import annotations
+
+import os
+import stat
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from peer.home.records import PathIssue
+from peer.paths import base_name, outermost_paths, parent_of, path_in_share, with_ancestors
+from peer.storage.index import Row, Signature
+from peer.storage.tree_walk import MOUNT_POINT, encodable
+from peer.sync.state.local_state import Observation
+from trimaran.system.entries import link_status, list_folder
+
+HELD_MOVE: Final = "held-move"
+
+
+def held_sources(observation: Observation) -> list[str]:
+    return [path for path, issue in observation.issues.items() if issue.code == HELD_MOVE]
+
+
+def hold_sources(root: Path, rows: Mapping[str, Row], found: Observation, earlier: Observation) -> None:
+    """Turn the deletions in `found` into issues if their files have moved to a path that is held back.
+
+    `earlier` names the paths that are held back outside the scanned subtrees.
+    """
+    deleted = {path for path, change in found.changes.items() if change is None}
+    targets = _targets(deleted, rows, root, outermost_paths({*_held_back(found), *_held_back(earlier)}))
+    kept = deleted.intersection(with_ancestors(targets))
+    for path in kept:
+        del found.changes[path]
+    # A directory that is held as a whole is listed in place of its entries.
+    whole = kept.difference(with_ancestors(deleted - kept))
+    listed = outermost_paths(whole)
+    for source, target in sorted(targets.items(), reverse=True):
+        for path in listed.intersection(with_ancestors([source])):
+            place = encodable(path_in_share(target))
+            found.issues[path] = PathIssue(
+                HELD_MOVE, f"the group keeps it, because it has moved to {place!r}, which is not shared yet"
+            )
+
+
+def _held_back(observation: Observation) -> Iterator[str]:
+    """Yield the paths that are not published, except for those whose guard holds both halves of a move itself."""
+    yield from observation.unselected
+    for path, issue in observation.issues.items():
+        if path not in observation.held and issue.code != HELD_MOVE and issue != MOUNT_POINT:
+            yield path
+
+
+def _targets(
+    deleted: Collection[str], rows: Mapping[str, Row], root: Path, held_back: Iterable[str]
+) -> dict[str, str]:
+    """Return those `deleted` paths that have moved, each with the path in `held_back` that covers its new place."""
+    by_inode = {rows[path].signature.inode: path for path in deleted if not rows[path].is_folder}
+    targets: dict[str, str] = {}
+    places: dict[str, str] = {}  # Each entry that is held back, with the path in `held_back` that covers it.
+    moved_directories: dict[str, str] = {}
+    for held in held_back:
+        for path, status in _entries(root.parent, held):
+            places[path] = held
+            if stat.S_ISDIR(status.st_mode):
+                # The user may have moved any older file into an own directory, and then have closed it.
+                if _is_closed(root.parent / path) and status.st_uid == link_status(root).st_uid:
+                    older = (old for old in by_inode.values() if rows[old].ctime_ns <= status.st_ctime_ns)
+                    targets |= dict.fromkeys(older, held)
+            elif (source := by_inode.get(Signature.from_stat(status).inode)) is not None:
+                targets[source] = held
+                moved_directories[parent_of(source)] = parent_of(path)
+    # An empty directory has no inode in its row, and an editor saves a file under a new one.
+    for path in deleted:
+        successor = f"{moved_directories.get(parent_of(path))}/{base_name(path)}"
+        if successor in places:
+            targets.setdefault(path, places[successor])
+    return targets
+
+
+def _entries(parent: Path, path: str) -> Iterator[tuple[str, os.stat_result]]:
+    """Yield the entries at and below the path of an issue, which cannot spell a name that is not UTF-8."""
+    pending = [path]
+    if "\N{REPLACEMENT CHARACTER}" in path:
+        with suppress(OSError):
+            siblings = (f"{parent_of(path)}/{name}" for name in list_folder(parent / parent_of(path)))
+            pending = [sibling for sibling in siblings if encodable(sibling) == path]
+    while pending:
+        path = pending.pop()
+        with suppress(OSError):
+            status = link_status(parent / path)
+            yield path, status
+            if stat.S_ISDIR(status.st_mode):
+                pending += (f"{path}/{name}" for name in list_folder(parent / path))
+
+
+def _is_closed(directory: Path) -> bool:
+    return not os.access(directory, os.R_OK | os.X_OK)

@@ -1,0 +1,77 @@
+"""The mount table. Only Linux has bind mounts, which have the device number of the directory around them."""
+
+from __future__ import annotations
+
+import os
+import re
+import sys
+from contextlib import suppress
+from functools import lru_cache
+from pathlib import Path, PurePosixPath
+from typing import NamedTuple
+
+
+class _Mount(NamedTuple):
+    """A line of the table; see proc_pid_mountinfo(5)."""
+
+    id: str
+    root: str  # The directory of the file system that is mounted.
+    point: str
+    source: str
+
+
+def mount_points(folder: str) -> set[str]:
+    """Return the outermost files and directories below a folder at which Linux has mounted something."""
+    _, inner = _mount_of(folder)
+    return {mount.point for mount in inner if _is_within(mount.point, folder)}
+
+
+def storage_id(path: str) -> str:
+    """Return a text that changes when a mount makes a path lead to other files. The path need not exist.
+
+    It usually stays the same after a restart, and in a container that mounts the same directory. Raises OSError.
+    """
+    mount, _ = _mount_of(path)
+    if mount is None:
+        point = next(filter(os.path.ismount, (Path(path), *Path(path).parents)), Path(path))
+        return str(point.stat().st_dev if sys.platform == "win32" else point)
+    disk = mount.source
+    if sys.platform == "linux" and disk.startswith("/dev/"):  # Such names depend on the order of detection.
+        disk = str(os.statvfs(mount.point).f_fsid)
+    return f"{disk}:{PurePosixPath(mount.root, os.path.relpath(path, mount.point))}"
+
+
+def _mount_of(path: str) -> tuple[_Mount | None, list[_Mount]]:
+    """Return the mount to which a path leads, and those that are mounted directly on it."""
+    table = b""
+    with suppress(FileNotFoundError):
+        table = Path("/proc/self/mountinfo").read_bytes() if sys.platform == "linux" else b""
+    children, mount = _children_by_id(table), None
+    while True:
+        inner = children.get(mount.id if mount else "", [])
+        # A mount hides the earlier ones below its mount point.
+        along = [child for child in inner if _is_within(path, child.point)]
+        if not along:
+            return mount, inner
+        mount = min(along, key=lambda child: len(child.point))
+
+
+@lru_cache(maxsize=1)
+def _children_by_id(table: bytes) -> dict[str, list[_Mount]]:
+    """Parse the table. The mounts whose parent it does not list are the children of ""."""
+    lines = [list(map(_unescape, line.split(b" "))) for line in table.split(b"\n") if line]
+    ids = {fields[0] for fields in lines}
+    children: dict[str, list[_Mount]] = {}
+    for mount_id, parent, _, root, point, *rest in lines:
+        source = rest[rest.index("-") + 2]
+        is_top = parent == mount_id or parent not in ids
+        children.setdefault("" if is_top else parent, []).append(_Mount(mount_id, root, point, source))
+    return children
+
+
+def _unescape(field: bytes) -> str:
+    return os.fsdecode(re.sub(rb"\\([0-3][0-7]{2})", lambda match: bytes([int(match[1], 8)]), field))
+
+
+def _is_within(path: str, folder: str) -> bool:
+    return f"{path}/".startswith(f"{folder.rstrip('/')}/")
