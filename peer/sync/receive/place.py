@@ -161,8 +161,10 @@ class Placer:
             await self._finish(job, work, outcome)
         else:
             await self.claim_quota(job, work.plan)
-            if outcome.conflict_copies or live.local.observation.changes:
-                self._scanner.schedule(live, outcome.conflict_copies)
+            # A new row can end a finding of the last scan without any change on the disk, and so without an event.
+            settled = outcome.rows.keys() & live.local.observation.issues.keys()
+            if settled or outcome.conflict_copies or live.local.observation.changes:
+                self._scanner.schedule(live, settled.union(outcome.conflict_copies))
 
     def _write_batch(self, job: UpdateJob, work: Work, batch: Plan, now: float) -> Outcome:
         """Journal a batch, and change the files. Blocks."""

@@ -13,8 +13,9 @@ import filecmp
 import os
 import stat
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
+from itertools import islice
 from pathlib import Path
 
 from msgspec.structs import replace
@@ -133,6 +134,20 @@ def is_same_folder(index: Index, copies: Iterable[WorkingCopy], folder: FolderCo
         return True
     has_files = any(copy.base and copy.base.size_bytes and index.has_rows(copy) for copy in moved)
     return has_files and not any(any(_differing_paths(index, copy)) for copy in moved)
+
+
+def is_original(index: Index, copies: Collection[WorkingCopy], folder: FolderConfig, path: str) -> bool:
+    """Like `is_same_folder`, but not for a copy that merely has the same files. A move keeps the marker or the inodes."""
+    for copy in copies:
+        moved = transitions.move_with_folder(copy, folder.path, path)
+        files = ((inner, row) for inner, row in index.iter_rows(copy) if row.is_file)
+        with suppress(OSError):
+            if marker_path(moved, folder).exists() or any(
+                Signature.from_stat(link_status(Path(moved.path, path_in_share(inner)))) == row.signature
+                for inner, row in islice(files, 1)
+            ):
+                return is_same_folder(index, copies, folder, path)
+    return False
 
 
 def is_exact_copy(original: Path, copy: Path) -> bool:

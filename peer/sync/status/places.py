@@ -39,7 +39,7 @@ def place_problem(
         return _blocked("directory-missing", message)
     if not folder.link and not os.path.lexists(folder.path) and any(copy.base for copy in copies):
         for path in _nearby_paths(folder):
-            if path not in in_use and relocation.is_same_folder(index, copies, folder, path):
+            if path not in in_use and relocation.is_original(index, copies, folder, path):
                 move = command_line("sync move", folder.target, path)
                 return _blocked(
                     "folder-moved", f"it was moved or renamed to {path}. To sync it there: {move}", path

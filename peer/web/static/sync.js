@@ -48,7 +48,8 @@ const STATES = {
 /** Whether only the command line may change a folder. */
 const isProtected = (folder) => Boolean(folder.command) || folder.mode === "mirror";
 const isMisplaced = (folder) =>
-  ["folder-moved", "deleted-locally", "directory-missing"].includes(folder.reason_code) && !isProtected(folder);
+  ["folder-moved", "deleted-locally", "directory-missing"].includes(folder.reason_code) &&
+  !isProtected(folder);
 const isSending = (folder) => folder.only_copies.length > 0 && folder.waiting_for.length > 0;
 const act = (action, folder) =>
   callAction(`sync.${action}`, { shared: targetOf(folder), path: folder.folder });
@@ -293,7 +294,9 @@ function MisplacedFolder({ folder }) {
   const follow = (path) => callAction("sync.move", { shared: targetOf(folder), path });
   const { moved_to: movedTo } = folder;
   const title = `${folder.name || folder.group} ${movedTo ? "was moved or renamed" : "is missing"}`;
-  const answer = movedTo ? ["Sync it there", () => follow(movedTo)] : ["I have moved it…", () => setPicking(true)];
+  const answer = movedTo
+    ? ["Sync it there", () => follow(movedTo)]
+    : ["I have moved it…", () => setPicking(true)];
   return html`<${Item} title=${title} answers=${[answer]}>
       ${movedTo ? html`It is now at <${SafeName}>${movedTo}<//>.` : highlightCommands(folder.reason)}<//>
     ${error && html`<${ErrorNote} error=${error} onClose=${clearError}/>`}

@@ -132,7 +132,7 @@ def bind(monkeypatch: pytest.MonkeyPatch) -> Iterator[Bind]:
         def mount(source: Path, target: Path) -> ExitStack:
             subprocess.run(["mount", "--bind", source, target], check=True)
             unmount = mounts.enter_context(ExitStack())
-            unmount.callback(subprocess.run, ["umount", "--lazy", target], check=True)
+            unmount.callback(lambda: subprocess.run(["umount", "--lazy", target], check=True))
             return unmount
 
         yield mount

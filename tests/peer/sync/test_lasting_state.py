@@ -16,10 +16,10 @@ async def test_a_paused_download_outlasts_an_absent_disk(devices: Devices, tmp_p
     await ben.sync.add("boats/film", disk / "film", mode="receive-only")
     await ben.until_transfers(lambda rows: any(row.done_bytes for row in rows))
     await ben.transfers.pause("boats/film")
-    disk.rename(tmp_path / "away")
+    away = disk.rename(write(tmp_path / "far/far") / "away")
     await ben.restart()
     await ben.until_skipped("film", "directory-missing")
-    (tmp_path / "away").rename(disk)
+    away.rename(disk)
     await ben.restart()
     await ben.until_skipped("film", "paused")
 

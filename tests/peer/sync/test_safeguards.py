@@ -26,7 +26,7 @@ async def test_a_mirror_does_not_fill_an_empty_mount_point(devices: Devices, tmp
     await ben.sync.add("boats/site", site, mode="mirror")
     await ben.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
     await ben.stop()
-    site.parent.rename(tmp_path / "unmounted")
+    site.parent.rename(write(tmp_path / "far/away") / "unmounted")
     site.parent.mkdir()
     await ben.start()
     report = await ben.until_sync(lambda report: report.sync_state in ("blocked", "partial", "up-to-date"))
