@@ -171,6 +171,10 @@ class Inventory:
                         location = ContentLocation(None, path, FileStatus.CHANGED, None)
                     yield file_hash, location
 
+    def keeps(self, file_hash: bytes) -> bool:
+        shares = self.objects.holders.get(file_hash, ())
+        return not self._config.is_removed and any(share.record.released_at is None for share in shares)
+
     def file_hashes(self) -> Iterable[bytes]:
         return list(self.objects.holders)
 

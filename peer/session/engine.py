@@ -40,6 +40,7 @@ from peer.router.port_mapping import PortMapping
 from peer.session.events import SessionEvents
 from peer.settings import PeerSettings
 from peer.sharing.cleanup import Cleaner
+from peer.sharing.copy_check import CopyCheck
 from peer.sharing.fetcher import Fetcher, MetadataClient
 from peer.sharing.offers import Offers
 from peer.sharing.server import PieceServer
@@ -194,6 +195,7 @@ class Engine:
             piece_read_seconds=self.timings.piece_read_seconds,
         )
         self.server.http.intercept = self.dialer.rendezvous.take_reversal
+        self.copy_check = CopyCheck(agent, self.peer_client, self.server.verifier)
         self.public_links = PublicLinks(
             agent, self.store, offers, self.file_threads, settings.public_links, settings.map_port
         )

@@ -25,8 +25,9 @@ INDICES_MAX: Final = 4096
 RANGES_MAX: Final = 4096  # Per piece request.
 LISTS_MAX: Final = 4096  # Chunk lists per request.
 PAGES_MAX: Final = 16  # Manifest pages per request.
+VERIFIED_FILES_MAX: Final = 1024  # Files per request to verify.
 
-# The manifest_id is followed by "manifest", "pages", "lists", "pieces/INDEX", "next" or "link".
+# The manifest_id is followed by "manifest", "pages", "lists", "pieces/INDEX", "next", "verify" or "link".
 SWARM_PATH: Final = re.compile(r"/v2/swarms/([0-9a-f]{64})/([a-z]+)(?:/([0-9]{1,8}))?")
 
 
@@ -176,3 +177,31 @@ class ListsBody(Struct, frozen=True):
     """
 
     files: Annotated[list[_Count], Meta(min_length=1, max_length=LISTS_MAX)]
+
+
+# A file's hash and its size in bytes.
+FileRef: TypeAlias = tuple[Annotated[bytes, Meta(min_length=32, max_length=32)], _Count]
+
+
+class VerifyBody(Struct, frozen=True):
+    """The body of `POST .../verify`, which asks whether the peer's disk has these files of the swarm's group.
+
+    `offset` continues the first file where the previous response has stopped.
+    """
+
+    files: Annotated[list[FileRef], Meta(min_length=1, max_length=VERIFIED_FILES_MAX)]
+    offset: _Count = 0
+
+
+class Verified(Struct, frozen=True):
+    """The response to a `VerifyBody`: a verdict for a prefix of its files. The next file is intact up to `offset`."""
+
+    intact: list[bool]
+    offset: _Count
+
+    def advances(self, asked: VerifyBody) -> bool:
+        """Whether this fits a request, and has got further than it."""
+        count = len(self.intact)
+        if count >= len(asked.files):
+            return count == len(asked.files) and not self.offset
+        return (count, self.offset) > (0, asked.offset) and self.offset < asked.files[count][1]

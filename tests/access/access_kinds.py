@@ -19,7 +19,7 @@ from cluster.api.invite_links import hash_secret, new_secret
 from cluster.api.logins import hash_access_key
 from cluster.client.client import TrackerClient
 from cluster.client.errors import ApiProblem
-from peer.swarm.messages import ListsBody, PagesBody
+from peer.swarm.messages import ListsBody, PagesBody, VerifyBody
 from peer.tracker.relay_client import ticket_greeting
 from state_machine import commands as c
 from state_machine.commands import PublishVersion
@@ -68,6 +68,7 @@ async def is_served(world: World, peer: ServingPeer, member: Member) -> bool:
         ("POST", "pieces/0", WHOLE_PIECE),
         ("POST", "lists", lists),
         ("POST", "pages", msgspec.msgpack.encode(PagesBody([0]))),
+        ("POST", "verify", msgspec.msgpack.encode(VerifyBody([(bytes(32), 1)]))),
         ("GET", "manifest", None),
     ):
         # The response may be cut off.

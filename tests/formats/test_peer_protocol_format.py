@@ -36,6 +36,8 @@ REQUESTS = {
     "lists request": m.ListsBody(files=[0, 3]),
     "piece request": m.PieceBody(ranges=[(0, 11)], compress=False),
     "next request": m.NextBody(want=b"\xc0", in_part=b"\x40"),
+    "verify request": m.VerifyBody(files=[(bytes(range(32)), 11)], offset=5),
+    "verify response": m.Verified(intact=[True, False], offset=5),
 }
 
 

@@ -1,4 +1,4 @@
-"""The methods of the version cache. Only downloading and serving need the daemon. Docstrings appear in the API reference."""
+"""The methods of the version cache. Only downloading, serving and `last_copies` need the daemon. Docstrings appear in the API reference."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from pathlib import Path
 from trimaran import reports as r
 from trimaran.errors import TrimaranError
 from trimaran.home import nested_homes
-from trimaran.rpc.method import RpcNamespace, RpcTransport, rpc
+from trimaran.rpc.method import Routing, RpcNamespace, RpcTransport, rpc
 from trimaran.settings import HomeOptions
 from trimaran.version_cache import CACHE_DIRECTORY, VersionCache
 
@@ -26,6 +26,12 @@ class Cache(RpcNamespace):
         """Remove the versions that were not used in the last day, or with `in_use` all of them, and return them."""
         with cache_errors():
             return [version.report() for cache in self._caches() for version in cache.clear(in_use=in_use)]
+
+    @rpc(routing=Routing.EACH_CLUSTER)
+    def last_copies(
+        self, *, in_use: bool = False, on_progress: r.OnProgress | None = None
+    ) -> builtins.list[r.CachedVersion]:
+        """List the listed versions that `clear` would remove, and of whose files no device confirms a copy outside its cache and trash."""
 
     def list(self) -> builtins.list[r.CachedVersion]:
         """List the cached versions."""

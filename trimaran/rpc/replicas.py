@@ -31,8 +31,19 @@ class Replicas(RpcNamespace):
         """
 
     @rpc(web_ui=True)
-    def remove(self, group: str, device: str | None = None) -> None:
-        """Remove the replica on this device, or on another `device` (its user, and admins). Its files stay on disk."""
+    def remove(
+        self,
+        group: str,
+        device: str | None = None,
+        *,
+        verify: bool = False,
+        on_progress: r.OnProgress | None = None,
+    ) -> None:
+        """Remove the replica on this device, or on another `device` (its user, and admins). Its files stay on disk.
+
+        Pass `verify` if you will delete this device's replica folder. The call then raises `ConflictError`
+        (`last-copy`) unless other devices confirm that their disks have all of its listed versions now.
+        """
 
     @rpc(web_ui=True)
     def approve(self, group: str, device: str) -> r.Done:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import TypeVar
@@ -15,14 +16,15 @@ from peer.download.errors import share_label
 from peer.errors import translate_tracker_error
 from peer.rpc import offline
 from peer.rpc.host import Count, Host, handles
+from peer.rpc.last_copies import in_cache
 from peer.rpc.shares.versions import read_history
 from peer.version_fates import Fate, KnownVersions, fate_of_cached, may_reuse_cached
 from trimaran import reports as r
 from trimaran.errors import ConflictError, NotFoundError, UnavailableError
 from trimaran.hints import command_line
-from trimaran.rpc.cache import Cache
+from trimaran.rpc.cache import Cache, cache_directory
 from trimaran.tasks import finish_in_thread
-from trimaran.version_cache import StoredVersion, VersionCache
+from trimaran.version_cache import PROTECTED_SECONDS, StoredVersion, VersionCache
 
 log = logging.getLogger("trimaran.peer.cache")
 
@@ -39,6 +41,17 @@ async def serve(host: Host, group: str, directory: str) -> None:
     except TrackerError as error:
         if error.code == "unauthenticated":  # The caller must not restart a daemon whose key was revoked.
             raise translate_tracker_error(error) from error
+
+
+@handles(Cache.last_copies)
+async def last_copies(host: Host, in_use: bool, on_progress: r.OnProgress) -> list[r.CachedVersion]:
+    engine = await host.engine()
+    root = await asyncio.to_thread(cache_directory, host.options, host.options.home_folder)
+    versions = await asyncio.to_thread(lambda: engine.cached_versions.open(root)[0].versions())
+    removed = [
+        version for version in versions if in_use or time.time() - version.used_at >= PROTECTED_SECONDS
+    ]
+    return [version.report() for version in await in_cache(engine, removed, on_progress)]
 
 
 @handles(Cache._fetch)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Final
 
 from cluster.api import types as t
@@ -24,32 +24,30 @@ from trimaran.errors import TrimaranError
 ATTEMPTS_MAX: Final = 5  # An attempt fails if any device publishes meanwhile.
 
 
-async def undo_published_losses(host: Host, live: LiveCopy) -> None:
-    """Publish a version with the earlier state of the losses whose paths have not changed since.
+async def undo_published_losses(host: Host, live: LiveCopy, paths: Collection[str], outcome: str) -> None:
+    """Publish a version with the earlier state of the losses at these paths, unless they have changed since.
 
     Raises `TrimaranError` if some are not restored. They stay in the record, so the question can be answered again.
+    The error's message starts with the sentence `outcome`.
     """
     for attempt in range(1, ATTEMPTS_MAX + 1):
         try:
-            if live.copy.published_losses:
-                await _restore(host, live)
+            if paths:
+                await _restore(host, live, paths)
             return
         except TrimaranError as error:
             if error.code != "conflict" or attempt == ATTEMPTS_MAX:
-                error.message = (
-                    "The changes on this device are being undone, but not all that the group has already lost. "
-                    + error.message
-                )
+                error.message = f"{outcome} {error.message}"
                 error.hint = "Answer again when the trackers and a device that has those files are online."
                 raise
 
 
-async def _restore(host: Host, live: LiveCopy) -> None:
+async def _restore(host: Host, live: LiveCopy, paths: Collection[str]) -> None:
     engine, group, name = await host.engine(), live.copy.group.name, live.name
     await announce_all_versions(host, group, name)
     history = await read_history(host, group, name)
     head = await engine.downloads.fetch_manifest(history[-1], engine.timings.give_up_seconds)
-    recorded = live.copy.published_losses
+    recorded = {path: loss for path, loss in live.copy.published_losses.items() if path in paths}
     edited = set(map(path_in_share, live.local.observation.changes))
     losses = {path: loss for path, loss in recorded.items() if path not in edited}
     # If another share has taken the name, none of its files is this device's loss.

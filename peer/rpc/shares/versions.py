@@ -11,6 +11,7 @@ from cluster.api import types as t
 from peer.errors import require_valid_name
 from peer.manifest import Entry, FileEntry, FolderEntry, Manifest
 from peer.rpc.host import Host, handles
+from peer.rpc.last_copies import in_trash
 from peer.rpc.shares.conflicts import change_files, keeping_private
 from peer.rpc.shares.files import show_file
 from peer.rpc.shares.new_paths import check_neighbours
@@ -257,6 +258,12 @@ async def _restore_entry(host: Host, row: TrashRow, folder: Path, path: str) -> 
         await change_files(host, live, restore_entry, f"restored the ignore file {path!r}")
     else:
         await live.in_thread(restore_entry, engine.trash)
+
+
+@handles(declared.Trash.last_copies)
+async def last_copies(host: Host, below: Path | None, on_progress: r.OnProgress) -> list[r.TrashEntry]:
+    _, rows = await find_trash(host, below)
+    return [trash_entry(row) for row in await in_trash(await host.engine(), rows, on_progress)]
 
 
 @handles(declared.Trash.empty)

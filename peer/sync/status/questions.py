@@ -75,12 +75,22 @@ def _questions(held: HeldPaths, folder: FolderConfig) -> Iterator[Question]:
             answers = {ACCIDENT_ANSWERS[kind]: "Keep these changes for everyone", "restore": "Undo them"}
         if not folder.receives:
             del answers["restore"]
+        elif _has_deletion(held):
+            answers["free"] = "Remove them only from this device"
         yield _question(kind, _accident_message(counts, len(published), folder), paths, answers, published)
     if paths := _paths(held, ["secrets"]):
         message, answers = QUESTIONS["secrets"]
         yield _question("secrets", message.format(format_count(len(paths), "item")), paths, answers, [])
     if paths := _paths(held, [EARLIER_CHANGE.code]):
         yield _earlier_changes_question(held, paths, folder)
+
+
+def _has_deletion(held: HeldPaths) -> bool:
+    """Whether an accident has deleted a path, and not merely emptied or reverted it."""
+    changes = (change for live in held for change in live.copy.held.values())
+    return any(
+        change.kind == "deleted" and change.awaits_answer and not change.is_earlier for change in changes
+    )
 
 
 def _earlier_changes_question(held: HeldPaths, paths: list[str], folder: FolderConfig) -> Question:

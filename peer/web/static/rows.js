@@ -227,7 +227,7 @@ async function unshare(row) {
       if (failure.code !== "last-copy") {
         throw failure;
       }
-      const text = `${failure.message} Nobody will be able to download it.`;
+      const text = `${failure.message} If you stop sending it, nobody may be able to download it.`;
       if (await showPrompt({ title: `Stop sending ${row.name}?`, text, yes: "Stop sending", danger: true })) {
         await send(true);
       }
@@ -237,7 +237,8 @@ async function unshare(row) {
 
 /** Confirm and remove the transfers of a group that the user no longer belongs to. */
 async function clearTransfers({ group }) {
-  const text = "Completed files remain on this device. Unfinished downloads are deleted.";
+  const text =
+    "Completed files remain on this device. Earlier versions and unfinished downloads are deleted.";
   if (!(await showPrompt({ title: `Clear the transfers of ${group}?`, text, yes: "Clear transfers" }))) {
     return;
   }

@@ -123,9 +123,11 @@ export function SelectionDialog({ folder, files, onClose }) {
     onClose();
   };
   return html`<${Dialog} title="Choose the files on this device" onClose=${onClose}>
-    <p>What you deselect is removed from this device only. Changes that are not shared yet stay.</p>
+    <p>What you deselect is removed from this device only, once another device has verified its copy. Changes that are
+      not shared yet stay.</p>
     <${Tree} group=${folder.group} name=${folder.name} files=${files} deselected=${deselected} onChange=${setDeselected}/>
     ${patterns.length > 0 && html`<p class="quiet">These patterns also apply: ${formatList(patterns)}</p>`}
+    ${busy && html`<p class="quiet late" role="status">Another device is verifying its copy…</p>`}
     ${error && html`<${ErrorNote} error=${error}/>`}
     <div class="buttons"><button onClick=${onClose}>Cancel</button>
       <button class="main" disabled=${busy} onClick=${() => run(apply)}>Apply</button></div><//>`;

@@ -204,8 +204,8 @@ async def test_a_corrupt_manifest_neither_loses_objects_nor_stops_the_replica(cr
     folder = await crew.add_replica("ben")
     await crew.share(model := write(crew.directory / "model", common=b"common", notes=b"1"))
     second = await crew.share(write(model, notes=b"2"))
-    await crew["ben"].stop()
     await crew["ana"].unshare("boats/model")
+    await crew["ben"].stop()
     await crew["ana"].rm("boats/model@1")
     for root in (folder, crew["ben"].home):
         next(root.rglob(second.manifest_id)).write_bytes(b"corrupt")

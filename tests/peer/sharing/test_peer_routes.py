@@ -31,7 +31,7 @@ from cluster.api.tokens import Claims, VerifyingKey, sign_token
 from cluster.node.certificates.authority import ClusterAuthority
 from peer.sharing.server import MANIFESTS_PER_USER_MAX, PieceServer
 from peer.swarm.authorization import Authorizer
-from peer.swarm.messages import ListsBody, NextBody, PagesBody
+from peer.swarm.messages import ListsBody, NextBody, PagesBody, VerifyBody
 from peer.swarm.swarm import Swarm
 from testkit.peers.piece_requester import WHOLE_PIECE, chunks_in
 from testkit.waiting import until
@@ -71,6 +71,9 @@ def requests(manifest_id: str) -> dict[str, Asked]:
         ),
         "/v2/swarms/{manifest_id}/lists": Asked(
             "POST", f"{swarm}/lists", msgspec.msgpack.encode(ListsBody([0]))
+        ),
+        "/v2/swarms/{manifest_id}/verify": Asked(
+            "POST", f"{swarm}/verify", msgspec.msgpack.encode(VerifyBody([(bytes(32), 1)]))
         ),
         "/v2/swarms/{manifest_id}/link": Asked("GET", f"{swarm}/link", headers=upgrade),
         "/{anything}": Asked("GET", f"{swarm}/anything"),
@@ -203,6 +206,7 @@ async def test_a_member_is_served(here: Here) -> None:
         "/v2/swarms/{manifest_id}/next": 200,
         "/v2/swarms/{manifest_id}/pages": 200,
         "/v2/swarms/{manifest_id}/lists": 200,
+        "/v2/swarms/{manifest_id}/verify": 200,
         "/v2/swarms/{manifest_id}/link": 200,
         "/{anything}": 404,
     }

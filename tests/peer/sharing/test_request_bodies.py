@@ -17,7 +17,7 @@ def head(seeder: Seeder, resource: str, length: int) -> bytes:
     ).encode()
 
 
-@pytest.mark.parametrize("resource", ["pieces/0", "next", "pages", "lists"])
+@pytest.mark.parametrize("resource", ["pieces/0", "next", "pages", "lists", "verify"])
 async def test_a_large_body_is_rejected_before_it_arrives(seeder: Seeder, resource: str) -> None:
     line = await Line.open(seeder)
     line.feed(head(seeder, resource, 100_000))

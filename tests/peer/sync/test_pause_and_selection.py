@@ -88,7 +88,7 @@ async def test_two_devices_that_deselect_at_once_do_not_both_delete(devices: Dev
         ben.sync.select("boats/work", tmp_path / "bens/work", remove=["raw"]),
         return_exceptions=True,
     )
-    assert [*tmp_path.glob("*/work/raw/notes"), *tmp_path.glob("*/work/.trimaran/trash/*-notes")]
+    assert list(tmp_path.glob("*/work/raw/notes"))
 
 
 async def test_deselecting_keeps_a_late_write_through_an_open_file(
@@ -146,11 +146,13 @@ async def test_snapshots_that_stand_in_for_excluded_files_are_not_evicted(
     (tmp_path / "anas/work/raw/notes").unlink()
     (live,) = engine.sync.copies
     await engine.sync.scanner.scan(live)
-    await ben.sync.select("boats/work", bens, remove=["raw"])  # Ana's device still counts as a copy.
+    # The trackers still count Ana's device as a copy, but a snapshot confirms nothing.
+    await fails("last-copy", ben.sync.select("boats/work", bens, remove=["raw"]))
     engine.history.configured_bytes = 1
     await asyncio.to_thread(engine.history.collect)
-    await ben.sync.select("boats/work", bens, add=["raw"])
-    await arrives(bens / "raw/notes", "none")
+    await ben.stop()
+    await (await devices.add("cy")).get("boats/work", tmp_path / "cys")
+    assert (tmp_path / "cys/work/raw/notes").read_text() == "none"
 
 
 async def test_a_device_that_has_only_published_deselects_within_its_folder(

@@ -147,6 +147,14 @@ async def test_answer_questions_and_change_files(
     await page.get_by_text("Up to date").wait_for()
     assert names(anas / "photos") == set(photos)
 
+    (bens / "photos").rename(home_folder / "to free space")
+    await click(page, "Remove them only from this device")
+    await ben.until_sync(lambda report: report.exclude and "/photos" in report.exclude)
+    await ben.sync.select("boats/Campaign", bens, add=["photos"])
+    for name, content in photos.items():
+        await arrives(bens / "photos" / name, content)
+    await page.get_by_text("Up to date").wait_for()
+
     (bens / "photos").rename(home_folder / "on purpose")
     await click(page, "Delete for everyone")
     await until(lambda: names(anas) == {"brief", "draft"})

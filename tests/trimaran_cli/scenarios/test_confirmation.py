@@ -107,3 +107,21 @@ def test_sync_add_finds_that_the_group_is_missing_before_it_asks(ana: Person, tm
     (tmp_path / "note").write_text("hello")
     said = ana.on_terminal("sync", "add", "nowhere/notes", str(tmp_path), typed="n\n")
     assert "[y/N]" not in said and "nowhere" in said
+
+
+def test_emptying_the_trash_or_the_cache_names_the_last_copies(ana: Person, tmp_path: Path) -> None:
+    (note := tmp_path / "note").write_text("first")
+    ana.answer("group", "create", "archive")
+    ana.answer("share", str(note), "-g", "archive")
+    ana.answer("get", "archive/note", "-o", str(tmp_path / "copy"))
+    ana.answer("cache", "path", "archive/note")
+    note.write_text("second")
+    ana.answer("share", str(note), "-g", "archive", "--replace")
+    ana.answer("get", "archive/note", "-o", str(tmp_path / "copy"), "--replace")
+
+    shown = ana.on_terminal("trash", "empty", typed="n\n")
+    assert f"the last copy of {tmp_path}/copy/note (version 1)" in shown and "Nothing was done" in shown
+    shown = ana.on_terminal("cache", "clear", "--in-use", typed="n\n")
+    assert "the last copy of archive/note@1" in shown and "Nothing was done" in shown
+    # A script is not asked.
+    assert len(ana.answer("trash", "empty")) == len(ana.answer("cache", "clear", "--in-use")) == 1

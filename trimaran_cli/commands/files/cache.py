@@ -1,16 +1,20 @@
 from __future__ import annotations
 
+import sys
 import warnings
 
 from cyclopts import App
 
 from trimaran.cached_paths import Caller, find_or_fetch
+from trimaran.errors import TrimaranError
 from trimaran.formatting import format_count, format_size, format_time
 from trimaran.hints import command_line
 from trimaran.reports import CachedVersion
 from trimaran.rpc.cache import Cache
 from trimaran.settings import key_in_environment
-from trimaran_cli.commands.common.arguments import Patterns, SharedName
+from trimaran_cli.commands.common.arguments import Patterns, SharedName, Yes
+from trimaran_cli.commands.common.last_copies import note_last_copies
+from trimaran_cli.commands.common.prompts import confirm
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.progress import ProgressDisplay
 
@@ -85,8 +89,10 @@ def _describe_size(version: CachedVersion, original: CachedVersion) -> str:
 
 
 @app.command
-def clear(*, in_use: bool = False, common: CommonOptions = DEFAULTS) -> None:
+def clear(*, in_use: bool = False, yes: Yes = False, common: CommonOptions = DEFAULTS) -> None:
     """Remove the cached versions that were not used in the last day.
+
+    On a terminal, you are asked first if the cache may have the last copy of a version that the group lists.
 
     For example:
 
@@ -96,6 +102,9 @@ def clear(*, in_use: bool = False, common: CommonOptions = DEFAULTS) -> None:
         in_use: Remove all versions, although a running program may still need them.
     """
     cache = common.client.cache
+    # A script is never asked, and must be able to clear the cache without a daemon.
+    if sys.stdin.isatty() and not yes and cache.list():
+        _confirm_last_copies(cache, common, in_use=in_use)
     removed = cache.clear(in_use=in_use)
     common.output.result(removed, f"Removed {format_count(len(removed), 'version')} from the cache.")
     if kept := cache.list():
@@ -104,6 +113,19 @@ def clear(*, in_use: bool = False, common: CommonOptions = DEFAULTS) -> None:
             f"To remove all: {command_line('cache clear', in_use=True)}"
         )
     _note_unfinished(cache, common)
+
+
+def _confirm_last_copies(cache: Cache, common: CommonOptions, *, in_use: bool) -> None:
+    try:
+        with ProgressDisplay(common.output) as display:
+            last = cache.last_copies(in_use=in_use, on_progress=display.update)
+    except TrimaranError as error:
+        common.output.note(f"No other device can be asked for its copies. {error.message}")
+    else:
+        if not last:
+            return
+        note_last_copies(common.output, [f"{item.group}/{item.name}@{item.version}" for item in last])
+    confirm("Clear the cache anyway?", yes=False)
 
 
 def _note_unfinished(cache: Cache, common: CommonOptions) -> None:

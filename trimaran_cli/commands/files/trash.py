@@ -8,8 +8,10 @@ from cyclopts import App, Parameter
 from trimaran.formatting import format_count, format_names, format_size, format_time
 from trimaran.hints import command_line
 from trimaran_cli.commands.common.arguments import Yes
+from trimaran_cli.commands.common.last_copies import note_last_copies
 from trimaran_cli.commands.common.prompts import confirm
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
+from trimaran_cli.progress import ProgressDisplay
 
 Below = Annotated[Path | None, Parameter(name="PATH", help="Only files that were at or below this path.")]
 
@@ -90,13 +92,18 @@ def restore(
 def empty(below: Below = None, /, *, yes: Yes = False, common: CommonOptions = DEFAULTS) -> None:
     """Permanently delete the files in the trash.
 
+    Before it asks, the command names the files of listed versions that no other device confirms to have.
+
     For example:
 
         trimaran trash empty ~/Trimaran/crew
     """
     client = common.client
     listed = client.trash.list(below)
-    if listed:
+    if listed and not yes:
+        with ProgressDisplay(common.output) as display:
+            last = client.trash.last_copies(below, on_progress=display.update)
+        note_last_copies(common.output, [f"{item.path} (version {item.version})" for item in last])
         own = sum(item.reason in ("changed", "shared") for item in listed)
         yours = f", {own} of them your own" if own else ""
         confirm(f"Delete {format_count(len(listed), 'file')} permanently{yours}?", yes=yes)

@@ -1,0 +1,123 @@
+"""Frees space in a synced folder: deselects paths, and deletes their files on this device only.
+
+See docs/decisions/selective-sync.md.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Collection, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+
+from msgspec.structs import replace
+
+from peer.home.records import FolderConfig, Selection
+from peer.manifest import Manifest
+from peer.paths import base_name, path_in_share
+from peer.session.engine import Engine
+from peer.sharing.copy_check import Content, Discard
+from peer.storage.index import is_file
+from peer.storage.plan import Selector
+from peer.sync.state.live_copy import LiveCopy
+from trimaran.errors import TrimaranError, usage_error
+from trimaran.reports import OnProgress
+from trimaran.values import exact_pattern
+
+
+@asynccontextmanager
+async def changing_selection(
+    engine: Engine, folder: FolderConfig, add: Sequence[str], remove: Sequence[str], on_progress: OnProgress
+) -> AsyncIterator[FolderConfig]:
+    """Select and deselect paths, which are relative to the folder, and yield its new settings.
+
+    The block runs when other devices have confirmed the files in `remove`, and before anything is changed. The working
+    copies that have such files are suspended meanwhile. Raises `TrimaranError` and `OSError`.
+    """
+    if not folder.receives or folder.check:
+        raise usage_error(
+            "A folder that is send-only or has a check needs all of its files. Nothing was changed."
+        )
+    deselected, superseded = tuple(map(exact_pattern, remove)), set(map(exact_pattern, (*add, *remove)))
+    others = tuple(pattern for pattern in folder.exclude if pattern not in superseded)
+    changed = replace(folder, exclude=others + deselected)
+    await engine.sync.folders.check(changed)
+    selector = Selector(Selection(deselected, has_name=folder.is_group_folder))
+    paths = [f"{base_name(folder.path)}/{path}" for path in remove] if folder.is_single_share else remove
+    tops = {path.partition("/")[0] for path in paths}
+    confirmed: dict[LiveCopy, set[bytes]] = {
+        live: set() for live in engine.sync.copies.in_folder(folder) if live.copy.top in tops
+    }
+
+    async with AsyncExitStack() as stack:
+
+        async def confirm_files() -> None:
+            for live, file_hashes in confirmed.items():
+                discard = await _files_to_confirm(engine, live, selector, file_hashes)
+                await stack.enter_async_context(engine.copy_check.discarding(discard, on_progress))
+                file_hashes.update(discard.files)
+
+        # The check can take long, so sync continues. A second one covers what was published or received meanwhile.
+        await confirm_files()
+        for live in confirmed:
+            await stack.enter_async_context(engine.sync.copies.suspended(live))
+        await confirm_files()
+        yield changed
+        await engine.sync.folders.change(folder, changed)
+        for live, file_hashes in confirmed.items():
+            if await asyncio.to_thread(any, engine.store.index.rows_at(live.copy, paths)):
+                await _delete_files(engine, live, changed, selector, file_hashes)
+    await asyncio.to_thread(engine.history.collect)
+
+
+async def _files_to_confirm(
+    engine: Engine, live: LiveCopy, selector: Selector, confirmed: Collection[bytes]
+) -> Discard:
+    """Return the selected files of a working copy that are not `confirmed`, and that the group has not replaced.
+
+    The rows decide, because a file that the user has already deleted still has a snapshot.
+    """
+    copy, head = live.copy, live.head
+    current: Manifest | None = None
+    if head and copy.base and head.includes(copy.base):
+        with suppress(TrimaranError):
+            current = await engine.downloads.manifest_of(head)
+
+    def is_replaced(path: str, content: bytes) -> bool:
+        if current is None:
+            return False
+        entry = current.files[0] if current.kind == "file" else current.find(path_in_share(path))
+        return entry is None or entry.file_hash != content
+
+    def find() -> dict[bytes, Content]:
+        return {
+            row.content: Content(path, row.signature.size_bytes)
+            for path, row in engine.store.index.iter_rows(copy)
+            if row.is_file and row.content not in confirmed and selector.selects(path)
+            if not is_replaced(path, row.content)
+        }
+
+    version = copy.base.version if copy.base else None
+    return Discard(copy.group, live.name, await asyncio.to_thread(find), version)
+
+
+async def _delete_files(
+    engine: Engine, live: LiveCopy, folder: FolderConfig, selector: Selector, confirmed: Collection[bytes]
+) -> None:
+    """Move the selected files that have no local changes to the trash, and delete those that are `confirmed`.
+
+    The others were replaced in the group. They stay in the trash, where an update would have put them.
+    """
+    copy = live.copy
+    trashed = await engine.sync.deselection.trash_unchanged(live, folder, selector, "deselected them")
+    if not await asyncio.to_thread(copy.exists):
+        await engine.sync.copies.discard_download(live)
+        await engine.sync.copies.forget(live, keeps_offers=True)
+    # With snapshots of these files, the device would still count as a copy, although it may evict them at any time.
+    snapshots = await asyncio.to_thread(engine.store.index.trash_with_content, copy.group, confirmed)
+    # A program that has a file open can still write to it in the trash, so `evict` verifies each file first.
+    deleted = [
+        row for row in trashed if row.content in confirmed or (row.content and not is_file(row.content))
+    ]
+    await asyncio.to_thread(engine.trash.evict, [*snapshots, *deleted])
+    await engine.offers.refresh(copy.group, copy.share_id)
+    await engine.offers.flush()
