@@ -93,6 +93,8 @@ def test_the_golden_peer_messages_are_decoded(golden: Path) -> None:
     assert m.have_mask(m.decode(samples["have as indices"]), PIECES) == FEW_PIECES
     assert m.have_mask(m.decode(samples["have as a bitmap"]), PIECES) == MANY_PIECES
     for name, body in REQUESTS.items():
+        if name.startswith("verify") and golden.name in ("1.0.0", "1.1.0", "1.2.0"):
+            continue
         assert msgspec.msgpack.decode(samples[name], type=type(body)) == body
 
     assert _lists_decoder.decode(samples["lists response"]) == [b"", chunks_of(LARGE_FILE).encoded]
