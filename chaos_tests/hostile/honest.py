@@ -138,7 +138,7 @@ class HonestUsers:
         self.record("download", start)
         assert (folder / "dataset").read_bytes() == self._dataset
         assert report.received_bytes == DATASET_BYTES, report
-        await asyncio.to_thread(self.ben.unshare, f"{GROUP}/dataset")
+        await asyncio.to_thread(self.ben.unshare, f"{GROUP}/dataset", force=True)
         await asyncio.to_thread(shutil.rmtree, folder)
 
     async def revoke(self) -> None:
