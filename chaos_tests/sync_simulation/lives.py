@@ -10,6 +10,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 
+from peer.patterns import Patterns
 from trimaran.errors import TrimaranError
 from trimaran.reports import Answer, Question, SyncState
 
@@ -281,7 +282,11 @@ class Life:
     async def _has_settled(self) -> bool:
         status = await self._device.status()
         settled = (SyncState.UP_TO_DATE, SyncState.NEEDS_ANSWER, SyncState.PARTIAL)
-        return status is not None and status.sync_state in settled and not status.unpublished
+        if status is None or status.sync_state not in settled:
+            return False
+        # The changes that the user has excluded stay listed.
+        excluded = Patterns(status.exclude)
+        return all(excluded.match(path.removeprefix(f"{status.folder}/")) for path in status.unpublished)
 
     def _has_private_files(self) -> bool:
         return self._device.excludes or not all(map(self._device.syncs, self._observer.read(self._device)))

@@ -20,7 +20,7 @@ from trimaran.version_cache import StoredVersion
 
 
 async def of_unshare(engine: Engine, group: str, name: str) -> list[Discard]:
-    """Return the files that this device would stop serving, and the snapshots that it would delete."""
+    """Return the snapshots that this device would delete, and then the files that it would stop serving."""
     discards = []
     for live in engine.sync.copies.by_name(group, name):
         copy = live.copy
@@ -29,19 +29,22 @@ async def of_unshare(engine: Engine, group: str, name: str) -> list[Discard]:
         # This device's replica continues to serve the share.
         if not engine.offers.is_replicated(copy.group, copy.share_id, copy.base.manifest_id):
             files = await asyncio.to_thread(_served_files, engine.store.index, copy)
+            snapshots = {
+                row.content: Content(f"{row.path} (version {row.version})", row.size_bytes)
+                for row in await asyncio.to_thread(engine.store.index.snapshots, copy.group, copy.share_id)
+                if row.content not in files
+            }
+            discards.insert(0, Discard(copy.group, name, snapshots, copy.base.version, lists_files=True))
             discards.append(Discard(copy.group, name, files, copy.base.version))
     return discards
 
 
 def _served_files(index: Index, copy: WorkingCopy) -> dict[bytes, Content]:
-    files = {
-        row.content: Content(f"{row.path} (version {row.version})", row.size_bytes)
-        for row in index.snapshots(copy.group, copy.share_id)
+    return {
+        row.content: Content(path, row.signature.size_bytes)
+        for path, row in index.iter_rows(copy)
+        if row.is_file and row.scope is ContentScope.GROUP and row.status is FileStatus.UNCHANGED
     }
-    for path, row in index.iter_rows(copy):
-        if row.is_file and row.scope is ContentScope.GROUP and row.status is FileStatus.UNCHANGED:
-            files[row.content] = Content(path, row.signature.size_bytes)
-    return files
 
 
 async def of_replica(engine: Engine, group: str) -> list[Discard]:

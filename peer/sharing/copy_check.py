@@ -34,6 +34,7 @@ from trimaran.formatting import format_device, format_names
 from trimaran.reports import Holder, OnProgress, Progress, State
 
 DEVICES_MAX: Final = 8  # The most devices that one check asks.
+DETAILS_MAX: Final = 50  # The most files that an error lists.
 BUSY_SECONDS_MAX: Final = 60.0  # How long a busy device is asked again.
 BUSY_PAUSE_SECONDS: Final = 0.5
 _RESPONSE_BYTES_MAX: Final = 16 * VERIFIED_FILES_MAX
@@ -55,6 +56,8 @@ class Discard:
     files: Mapping[bytes, Content]  # By file hash.
     # The number of a version with these files. Its holders are asked after those of the current version.
     version: int | None = None
+    # Whether the error's details list the files. That tells erased files from those that are only no longer served.
+    lists_files: bool = False
 
 
 @dataclass
@@ -80,12 +83,13 @@ class CopyCheck:
             left = Unconfirmed(_with_content(discard.files))
             await self._ask_others(discard, left, on_progress)
             if left.files:
-                names = format_names(sorted({file.path for file in left.files.values()}))
+                paths = sorted({file.path for file in left.files.values()})
                 raise ConflictError(
-                    f"This device may have the last copy of {names} in {discard.group.name}. "
+                    f"This device may have the last copy of {format_names(paths)} in {discard.group.name}. "
                     f"{' '.join(left.reasons)} Nothing was changed.",
                     code="last-copy",
                     hint=f"Try again when another device has all of {discard.name}, and is online.",
+                    details=tuple(paths[:DETAILS_MAX]) if discard.lists_files else (),
                 )
             yield
 

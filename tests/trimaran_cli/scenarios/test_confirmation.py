@@ -125,3 +125,6 @@ def test_emptying_the_trash_or_the_cache_names_the_last_copies(ana: Person, tmp_
     assert "the last copy of archive/note@1" in shown and "Nothing was done" in shown
     # A script is not asked.
     assert len(ana.answer("trash", "empty")) == len(ana.answer("cache", "clear", "--in-use")) == 1
+
+    assert "last copy of note (version 1)" in ana.rejection("unshare", "archive/note")[1]
+    ana.answer("unshare", "archive/note", "--yes")

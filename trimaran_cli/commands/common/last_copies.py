@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Sequence
 from typing import Final, TypeVar
 
@@ -21,13 +22,19 @@ NAMES_SHOWN: Final = 20
 def confirm_last_copy(
     out: Output, call: Callable[[bool, OnProgress | None], R], question: str, *, yes: bool
 ) -> R:
-    """Run `call(force, on_progress)`, and after the error `last-copy` ask whether to force it. `yes` skips the check."""
+    """Run `call(force, on_progress)`, and after the error `last-copy` ask whether to force it. `yes` skips the check.
+
+    A script cannot be asked, so it fails if files would be erased, which the error's details then list.
+    """
     if not yes:
         try:
             with ProgressDisplay(out) as display:
                 return call(False, display.update)
         except TrimaranError as error:
             if error.code != "last-copy":
+                raise
+            if error.details and not sys.stdin.isatty():
+                error.hint = f"{error.hint} To delete these files anyway, add --yes."
                 raise
             out.text_note(error.message.removesuffix(" Nothing was changed."))
         confirm(question, yes=False)
