@@ -21,7 +21,7 @@ from trimaran.version_cache import StoredVersion
 
 async def of_unshare(engine: Engine, group: str, name: str) -> list[Discard]:
     """Return the snapshots that this device would delete, and then the files that it would stop serving."""
-    discards = []
+    discards: list[Discard] = []
     for live in engine.sync.copies.by_name(group, name):
         copy = live.copy
         if copy.base is None or copy.is_removed or live.view.lost_reason or live.has_unfinished_download:
