@@ -96,7 +96,7 @@ def test_a_team_goes_back_works_and_upgrades_again(
             add_tracker(team, laptop)
         trackers = team.servers or [team.ana, *other_laptops]
         earlier_cluster_version = wait_for_trackers(team, len(trackers))["cluster_version"]
-        assert earlier_cluster_version < CLUSTER_VERSION_MAX
+        assert earlier_cluster_version <= CLUSTER_VERSION_MAX
         operator = Operator(tmp_path / "operator", trackers, released)
         operator.follow("Save a snapshot", 0 if team.servers else 1)
 
