@@ -1,4 +1,4 @@
-"""Notes the versions that delete many files, so that the status can name them without reading a manifest.
+"""Notes the versions that delete many files or many bytes, so that the status can name them without reading a manifest.
 
 The loss guard asks only if most of a folder is lost. A smaller deletion is published, and every device that applies it
 tells its user for a day.
@@ -11,10 +11,11 @@ import logging
 import random
 import time
 from collections import Counter
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from itertools import islice, pairwise, starmap
+from datetime import datetime
+from itertools import pairwise, starmap
 from typing import Final
 
 from msgspec.structs import replace
@@ -24,7 +25,8 @@ from peer.download.downloads import Downloads
 from peer.home.records import LargeDeletion
 from peer.manifest import Manifest
 from peer.storage.store import Store
-from peer.sync.planning.deletions import count_unreplaced, entry_changes, files_among
+from peer.sync.planning.deletions import entry_changes, file_sizes, recent_successors, unreplaced
+from peer.sync.planning.losses import MASS_DELETION_BYTES_MIN
 from peer.sync.state import transitions
 from peer.sync.state.copies import WorkingCopies
 from peer.sync.state.live_copy import LiveCopy
@@ -71,12 +73,12 @@ class LargeDeletions:
             latest = await self._downloads.saved_manifest(versions[-1])
             if earlier is None or latest is None:
                 return
-            deleted = await asyncio.to_thread(lambda: files_among(entry_changes(earlier, latest).deleted))
+            deleted = await asyncio.to_thread(lambda: file_sizes(entry_changes(earlier, latest).deleted))
             found = []
-            if len(deleted) >= FILES_MIN:
+            if len(deleted) >= FILES_MIN or sum(deleted.values()) >= MASS_DELETION_BYTES_MIN:
                 await self._fetch_manifests(versions[:-1])
                 found = await asyncio.to_thread(
-                    list, self._attribute(deleted, [base, *versions], earlier, live.head or versions[-1])
+                    list, self._attribute(set(deleted), [base, *versions], earlier, live.head or versions[-1])
                 )
             noted = live.copy.large_deletions
             undone = await asyncio.to_thread(_undone, noted, versions[-1], latest)
@@ -110,11 +112,25 @@ class LargeDeletions:
             if (manifest := self._store.manifest(version.manifest_id)) is None:
                 continue
             changes = entry_changes(earlier, manifest)
-            paths = deleted & changes.deleted.keys()
-            deleted -= paths
-            if count_unreplaced(paths, files_among(changes.added), earlier, manifest) >= FILES_MIN:
-                yield _describe(sorted(paths), earlier, span, head)
+            sizes = {path: size for path, size in file_sizes(changes.deleted).items() if path in deleted}
+            deleted -= sizes.keys()
+            if _is_large(sizes, file_sizes(changes.added), earlier, manifest, version):
+                yield _describe(sizes, earlier, span, head)
             earlier, span = manifest, [version]
+
+
+def _is_large(
+    deleted: Mapping[str, int],
+    added: Mapping[str, int],
+    earlier: Manifest,
+    later: Manifest,
+    version: t.FileView,
+) -> bool:
+    """Whether a version has deleted many files or many bytes that nothing replaces. The mappings have sizes."""
+    if unreplaced(dict.fromkeys(deleted, 1), dict.fromkeys(added, 1), earlier, later) >= FILES_MIN:
+        return True
+    successors = recent_successors(deleted, earlier, datetime.fromisoformat(version.shared_at).timestamp())
+    return unreplaced(deleted, {**successors, **added}, earlier, later) >= MASS_DELETION_BYTES_MIN
 
 
 def current_deletions(deletions: Collection[LargeDeletion]) -> list[LargeDeletion]:
@@ -130,21 +146,23 @@ def version_numbers(deletion: LargeDeletion, history: Sequence[t.FileView]) -> t
 
 
 def _describe(
-    paths: Sequence[str], earlier: Manifest, span: Sequence[t.FileView], head: t.FileView
+    sizes: Mapping[str, int], earlier: Manifest, span: Sequence[t.FileView], head: t.FileView
 ) -> LargeDeletion:
     """Describe a deletion from `earlier`. `span` has the version of that manifest, and then those that may have deleted."""
     authors = {version.shared_by for version in span[1:]}
     for previous, version in pairwise(span):
         if version.parent_id != previous.version_id and has_withdrawal_since(head, previous.version_id):
             authors.add("")
-    directories = Counter(path.partition("/")[0] for path in paths if "/" in path)
+    directories = Counter(path.partition("/")[0] for path in sorted(sizes) if "/" in path)
     # The author must not be able to end the notice by bringing back a few files that can be foreseen.
-    samples = filter(None, map(earlier.find, random.sample(paths, SAMPLES_MAX)))
+    paths = random.sample(list(sizes), min(len(sizes), SAMPLES_MAX - 1))
+    samples = filter(None, map(earlier.find, [max(sizes, key=sizes.__getitem__), *paths]))
     return LargeDeletion(
         after_id=span[0].version_id,
         last_id=span[-1].version_id,
         authors=tuple(sorted(authors)),
-        count=len(paths),
+        count=len(sizes),
+        size_bytes=sum(sizes.values()),
         directories=dict(directories.most_common(DIRECTORIES_MAX)),
         samples={file.path: file.file_hash for file in samples},
         noted_at=time.time(),
@@ -173,11 +191,13 @@ def _combined(deletions: Collection[LargeDeletion]) -> tuple[LargeDeletion, ...]
             combined.append(deletion)
             continue
         directories = Counter(last.directories) + Counter(deletion.directories)
+        samples = list((last.samples | deletion.samples).items())
         combined[-1] = replace(
             deletion,
             after_id=last.after_id,
             count=last.count + deletion.count,
+            size_bytes=last.size_bytes + deletion.size_bytes,
             directories=dict(directories.most_common(DIRECTORIES_MAX)),
-            samples=dict(islice((last.samples | deletion.samples).items(), 0, None, 2)),
+            samples=dict(samples if len(samples) <= SAMPLES_MAX else samples[::2]),
         )
     return tuple(combined[-NOTED_MAX:])

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Callable, Collection, Hashable, Mapping
+from collections.abc import Callable, Hashable, Iterable, Mapping
 from functools import cache
 from typing import Final, NamedTuple
 
 from peer.manifest import Entry, FileEntry, FolderEntry, Manifest
 from peer.paths import base_name, parent_of
 from peer.storage.index import Row
+from peer.sync.planning.losses import WINDOW_MINUTES
 
 
 class Fingerprint(NamedTuple):
@@ -99,25 +100,47 @@ def entry_changes(earlier: Manifest, later: Manifest) -> EntryChanges:
     )
 
 
-def files_among(entries: Mapping[str, Entry]) -> set[str]:
-    return {path for path, entry in entries.items() if isinstance(entry, FileEntry)}
+def file_sizes(entries: Mapping[str, Entry]) -> dict[str, int]:
+    return {path: entry.size_bytes for path, entry in entries.items() if isinstance(entry, FileEntry)}
 
 
-def count_unreplaced(
-    deleted: Collection[str], added: Collection[str], earlier: Manifest, later: Manifest
-) -> int:
-    """Return how many of the `deleted` files the `added` files have not replaced.
+def recent_successors(deleted: Iterable[str], manifest: Manifest, deleted_at: float) -> dict[str, int]:
+    """Return the sizes of a manifest's files that may have been written to replace the `deleted` ones.
 
-    Each file counts towards the innermost of its directories that both versions have. The deleted files of a directory
-    are replaced if it has at least half as many new ones, as after a rebuild or the next checkpoint.
+    They were published after all of those, and written shortly before the Unix time `deleted_at`, like a checkpoint.
+    """
+    stamp = max((file.stamp for file in filter(None, map(manifest.find, deleted))), default=None)
+    if stamp is None:
+        return {}
+    since_ns = (deleted_at - 60 * WINDOW_MINUTES) * 1e9
+    return {
+        file.path: file.size_bytes
+        for file in manifest.files
+        if file.stamp > stamp and file.mtime_ns > since_ns
+    }
+
+
+def unreplaced(deleted: Mapping[str, int], new: Mapping[str, int], earlier: Manifest, later: Manifest) -> int:
+    """Return the weight of the `deleted` files that the `new` files have not replaced. Both map paths to weights.
+
+    Each file counts towards the innermost of its directories that remains and had other files than new ones. The
+    deleted files of a directory are replaced if its new ones weigh at least half as much, as after a rebuild or the
+    next checkpoint.
     """
 
     @cache
     def common_directory(directory: str) -> str:
-        if not directory or (earlier.has_path(directory) and later.has_path(directory)):
+        files = (entry for entry in earlier.subtree(directory) if isinstance(entry, FileEntry))
+        is_old = any(file.path not in new for file in files)
+        if not directory or (is_old and later.has_path(directory)):
             return directory
         return common_directory(parent_of(directory))
 
-    losses = Counter(common_directory(parent_of(path)) for path in deleted)
-    gains = Counter(common_directory(parent_of(path)) for path in added)
-    return sum(count for directory, count in losses.items() if 2 * gains[directory] < count)
+    def by_directory(weights: Mapping[str, int]) -> Counter[str]:
+        totals: Counter[str] = Counter()
+        for path, weight in weights.items():
+            totals[common_directory(parent_of(path))] += weight
+        return totals
+
+    gains = by_directory(new)
+    return sum(lost for directory, lost in by_directory(deleted).items() if 2 * gains[directory] < lost)

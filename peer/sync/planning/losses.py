@@ -7,9 +7,9 @@ from typing import Final
 
 from peer.home.records import Tally
 
-MASS_DELETION_FILES_MIN: Final = 10  # Losing fewer files is ordinary work, whatever their size.
-# Files that have arrived within the window count only if this many are lost at once.
-NEW_FILES_MIN: Final = 100
+# Losing fewer files, and fewer bytes, is ordinary work.
+MASS_DELETION_FILES_MIN: Final = 10
+MASS_DELETION_BYTES_MIN: Final = 32 << 20
 WINDOW_MINUTES: Final = 60
 
 
@@ -18,18 +18,33 @@ def recent_tallies(tallies: Iterable[Tally], minute: int) -> list[Tally]:
     return [tally for tally in tallies if abs(minute - tally.minute) <= WINDOW_MINUTES]
 
 
-def is_mass_loss(earlier: Tally, new: Tally, files_left: int) -> bool:
-    """Whether `new` changes lose most files, alone or together with the `earlier` ones of the window.
+def net_loss(tallies: Iterable[Tally]) -> Tally:
+    """Sum up consecutive tallies. New files offset only the losses before them, because they can be lost in turn."""
+    total = Tally()
+    for tally in tallies:
+        emptied = max(0, total.emptied + tally.emptied)
+        total = Tally(
+            deleted=max(-emptied, total.deleted + tally.deleted - max(0, tally.received)),
+            emptied=emptied,
+            reverted=total.reverted + tally.reverted,
+            deleted_bytes=max(0, total.deleted_bytes + tally.deleted_bytes),
+        )
+    return total
 
-    `files_left` counts the files after all these changes, including the emptied ones. The files that have arrived
-    within the window offset the loss, so that an inbox can be worked off.
-    """
-    total = earlier + new
-    lost_at_once = new.deleted + max(0, new.emptied)
-    lost_in_window = total.deleted + max(0, total.emptied) - max(0, total.received)
-    intact = max(0, files_left - max(0, total.emptied, new.emptied))
-    lost = max(lost_in_window, lost_at_once if lost_at_once >= NEW_FILES_MIN else 0)
-    return is_mass_deletion(intact + lost, intact)
+
+def can_combine(earlier: Tally, later: Tally) -> bool:
+    """Whether the sum of two tallies can stand for both in `net_loss`. A gain would hide a later loss."""
+    has_gain = earlier.received > 0 or min(earlier.deleted, earlier.emptied, earlier.deleted_bytes) < 0
+    has_loss = max(later.deleted, later.emptied, later.deleted_bytes) > 0
+    return earlier.minute == later.minute and not (has_gain and has_loss)
+
+
+def is_mass_loss(loss: Tally, files_left: int, bytes_left: int) -> bool:
+    """Whether a `net_loss` is most of a folder's files, or most of its bytes. `files_left` includes the emptied ones."""
+    if loss.deleted_bytes >= MASS_DELETION_BYTES_MIN and _is_most(loss.deleted_bytes, bytes_left):
+        return True
+    intact = max(0, files_left - loss.emptied)
+    return is_mass_deletion(intact + loss.deleted + loss.emptied, intact)
 
 
 def is_mass_revert(total: Tally) -> bool:
@@ -38,9 +53,11 @@ def is_mass_revert(total: Tally) -> bool:
 
 
 def is_mass_deletion(files_before: int, files_after: int) -> bool:
-    """Whether many files are lost, and less than 40 % remain.
+    """Whether many files are lost, and most of them. The totals are compared, so renaming files loses nothing."""
+    lost = files_before - files_after
+    return lost >= MASS_DELETION_FILES_MIN and _is_most(lost, files_after)
 
-    The totals are compared, so renaming files or rotating checkpoints loses nothing. The limit is below one
-    half, because the deletion of the older of two checkpoints may be published on its own.
-    """
-    return files_before - files_after >= MASS_DELETION_FILES_MIN and 5 * files_after < 2 * files_before
+
+def _is_most(lost: int, left: int) -> bool:
+    """Whether less than 40 % is left. One half would not do, because the older of two checkpoints may go on its own."""
+    return 5 * left < 2 * (lost + left)

@@ -24,7 +24,14 @@ from peer.paths import parent_of, path_in_share, with_ancestors
 from peer.sharing.offers import Offers
 from peer.storage.index import Row, RowChanges
 from peer.storage.store import Store
-from peer.sync.planning.losses import is_mass_loss, is_mass_revert, recent_tallies
+from peer.sync.planning.deletions import recent_successors
+from peer.sync.planning.losses import (
+    MASS_DELETION_BYTES_MIN,
+    is_mass_loss,
+    is_mass_revert,
+    net_loss,
+    recent_tallies,
+)
 from peer.sync.planning.published_losses import (
     losses_between,
     moved_across_versions,
@@ -47,10 +54,15 @@ class LossGuard:
     async def hold_losses(self, live: LiveCopy, folder: FolderConfig, changes: RowChanges) -> RowChanges:
         """Hold an accident's part of the hashed changes, and return the changes that may be published."""
         losses, tally = await self._measure(live, folder, changes)
+        replaced_bytes = await self._replaced_bytes(live.copy, losses, tally)
+        is_large = tally is not None and tally.deleted_bytes - replaced_bytes >= MASS_DELETION_BYTES_MIN
+        if is_large and _awaits_new_files(live, folder, losses):
+            changes = {path: row for path, row in changes.items() if path not in losses}
+            losses, tally = await self._measure(live, folder, changes)
         held: dict[str, HeldChange] = {}
         is_asking = any(map(_is_unanswered_loss, live.copy.held.values()))
         # While a question is open, even a batch without losses may have returning files that belong to the accident.
-        if tally and (losses or is_asking) and await self._is_accident(live, folder, tally):
+        if tally and (losses or is_asking) and await self._is_accident(live, folder, tally, replaced_bytes):
             manifest_ids = self._earlier_manifests(live, folder)
             held = losses | await asyncio.to_thread(self._returned, live.copy, changes, manifest_ids)
         if held:
@@ -105,31 +117,51 @@ class LossGuard:
 
         return await asyncio.to_thread(run)
 
-    async def _is_accident(self, live: LiveCopy, folder: FolderConfig, new: Tally) -> bool:
+    async def _replaced_bytes(self, copy: WorkingCopy, losses: Iterable[str], tally: Tally | None) -> int:
+        """Return the size of the files that were published shortly before these losses, and may replace them."""
+        if copy.base is None or tally is None or tally.deleted_bytes <= 0:
+            return 0
+        base = await asyncio.to_thread(self._store.manifest, copy.base.manifest_id)
+        if base is None:
+            return 0
+        successors = await asyncio.to_thread(recent_successors, map(path_in_share, losses), base, time.time())
+        return min(tally.deleted_bytes, sum(successors.values()))
+
+    async def _is_accident(
+        self, live: LiveCopy, folder: FolderConfig, new: Tally, replaced_bytes: int
+    ) -> bool:
         """Return whether new changes bring any kind of loss to its threshold.
 
         Suppose that of 88 files, 48 deletions were published, 8 are held, and 4 are new. The index then has 40 rows,
-        `earlier` counts 56 deletions, and 28 files are left. Additions count as negative deletions throughout. If the user
+        `earlier` counts 56 deletions, and 28 files are left. Bytes are counted in the same way. If the user
         has confirmed the 8, `earlier` no longer counts them, so that they cause no second question. They are gone all the
         same, so 28 files are left in that case too.
         """
         copy, local = live.copy, live.local
         modified = local.observation.modified
         # The files that are still being written offset a loss too, such as those of the next checkpoint.
-        unsettled = (local.changed_files.keys() & local.disk.busy) - modified.keys()
-        new += Tally(minute=new.minute, deleted=-len(unsettled))
+        unsettled = _unsettled_new_files(live)
+        new += Tally(minute=new.minute, deleted=-len(unsettled), deleted_bytes=-sum(unsettled.values()))
         # Held changes are in neither the rows nor the tallies. Of their paths, only the files are `modified`.
-        held = [change for path, change in copy.held.items() if path in modified]
-        unanswered = Counter(change.kind for change in held if _is_unanswered_loss(change))
+        held = {path: change for path, change in copy.held.items() if path in modified}
+        sizes = {path: modified[path].signature.size_bytes for path in held if held[path].kind != "reverted"}
+        unanswered = Counter(change.kind for change in held.values() if _is_unanswered_loss(change))
         earlier = Tally(
-            deleted=unanswered["deleted"], emptied=unanswered["emptied"], reverted=unanswered["reverted"]
+            deleted=unanswered["deleted"],
+            emptied=unanswered["emptied"],
+            reverted=unanswered["reverted"],
+            deleted_bytes=sum(size for path, size in sizes.items() if _is_unanswered_loss(held[path])),
         )
-        earlier = sum(recent_tallies(copy.tallies, new.minute), earlier)
-        files_left = await asyncio.to_thread(self._store.index.count_files, copy)
-        files_left -= new.deleted + sum(change.kind == "deleted" for change in held)
+        tallies = recent_tallies(copy.tallies, new.minute)
+        loss = net_loss([*tallies, earlier, new, Tally(deleted_bytes=-replaced_bytes)])
+        if (earlier + new).deleted_bytes <= 0:  # The published losses were judged with their own successors.
+            loss = replace(loss, deleted_bytes=0)
+        files_left, bytes_left = await asyncio.to_thread(self._store.index.count_files_and_bytes, copy)
+        files_left -= new.deleted + sum(change.kind == "deleted" for change in held.values())
+        bytes_left -= new.deleted_bytes + sum(sizes.values())
         # A send-only folder has no metadata directory, so it looks like an unmounted disk once it is empty.
         may_be_unmounted = not folder.receives and new.deleted > 0 and not files_left
-        return may_be_unmounted or is_mass_loss(earlier, new, files_left) or is_mass_revert(earlier + new)
+        return may_be_unmounted or is_mass_loss(loss, files_left, bytes_left) or is_mass_revert(loss)
 
     def _in_history(self, files: Mapping[str, Row], manifest_ids: Iterable[str]) -> dict[str, HeldChange]:
         """Return the files whose content one of the manifests lists at the same path. Blocks."""
@@ -192,6 +224,19 @@ def _is_unanswered_loss(change: HeldChange) -> bool:
     return not change.is_confirmed and not change.is_earlier
 
 
+def _unsettled_new_files(live: LiveCopy) -> dict[str, int]:
+    """Return the present sizes of the new files that are still being written."""
+    local = live.local
+    paths = (local.changed_files.keys() & local.disk.busy) - local.observation.modified.keys()
+    return {path: signature.size_bytes for path, signature in local.changed_files.items() if path in paths}
+
+
+def _awaits_new_files(live: LiveCopy, folder: FolderConfig, losses: Iterable[str]) -> bool:
+    """Whether losses wait for files that are still being written, because only their final size shows what they replace."""
+    overdue = live.local.left_out_before(time.monotonic() - folder.busy_timeout_seconds)
+    return overdue.isdisjoint(losses) and not live.local.unsettled.issuperset(_unsettled_new_files(live))
+
+
 def _older_files(old: Mapping[str, Row], new: RowChanges) -> dict[str, Row]:
     """Return the new rows of the files that have other content, and an earlier modification time."""
     return {
@@ -216,8 +261,13 @@ def _deleted_and_emptied(old: Mapping[str, Row], new: RowChanges) -> tuple[dict[
     losses = dict.fromkeys(deleted, HeldChange("deleted")) | dict.fromkeys(
         is_empty - was_empty, HeldChange("emptied")
     )
+    # An edit neither loses nor gains bytes, unless the file was empty or has become so.
+    lost_bytes = sum(before[path].size_bytes for path in (gone - moved) | is_empty)
+    filled = {after[path] for path in after if path not in before or path in was_empty}
+    gained_bytes = sum(signature.size_bytes for signature in filled.difference(before.values()))
     return losses, Tally(
         minute=int(time.time() // 60),
         deleted=len(before) - len(after),
         emptied=len(is_empty) - len(was_empty - moved),
+        deleted_bytes=lost_bytes - gained_bytes,
     )

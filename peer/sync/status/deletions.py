@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from peer.sync.large_deletions import current_deletions, version_numbers
+from peer.sync.planning.losses import MASS_DELETION_BYTES_MIN
 from peer.sync.state.live_copy import LiveCopy
-from trimaran.formatting import format_user
+from trimaran.formatting import format_size, format_user
 from trimaran.hints import command_line
 from trimaran.reports import Deletion
 
@@ -20,7 +21,10 @@ def deletion_notices(live: LiveCopy) -> Iterator[Deletion]:
         authors = [format_user(author) for author in noted.authors if author]
         if "" in noted.authors:
             authors.append("the author of a withdrawn version")
-        message = f"{' or '.join(authors)} deleted {noted.count:,} files from {shared}"
+        files = "1 file" if noted.count == 1 else f"{noted.count:,} files"
+        if noted.size_bytes >= MASS_DELETION_BYTES_MIN:
+            files += f" ({format_size(noted.size_bytes)})"
+        message = f"{' or '.join(authors)} deleted {files} from {shared}"
         if noted.directories:
             is_complete = sum(noted.directories.values()) == noted.count
             message += (

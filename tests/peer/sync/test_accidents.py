@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from peer.home.records import Tally
-from peer.sync.planning.losses import is_mass_loss, recent_tallies
+from peer.sync.planning.losses import is_mass_loss, net_loss, recent_tallies
 from testkit.files import arrives, read, write
 from testkit.peers.devices import Device, Devices, fast
 from testkit.waiting import until
@@ -240,38 +240,114 @@ async def test_a_backup_that_is_copied_over_newer_work_asks(team: Team, answer: 
     await team.agree_on(FILES | edits if answer == "restore" else FILES)
 
 
+@pytest.mark.parametrize("author", ["ana", "ben"])
+async def test_files_that_have_just_arrived_count_as_lost(team: Team, author: str) -> None:
+    pictures = {f"pictures/{number}": f"picture {number}" for number in range(40)}
+    write(team.anas if author == "ana" else team.bens, pictures)
+    await team.agree_on(FILES | pictures)
+    for _ in range(2):  # The second time, the files have just been restored.
+        (team.bens / "pictures").rename(team.bens.with_name("bin"))
+        await team.ben.until_asked("mass-deletion", 41)
+        await team.ben.sync.answer(SHARE, "restore")
+        await team.agree_on(FILES | pictures)
+        shutil.rmtree(team.bens.with_name("bin"))
+
+
+def large(name: str, mebibytes: int) -> dict[str, str]:
+    return {name: name.ljust(mebibytes << 20)}
+
+
+@pytest.mark.ci_cases("emptied", "one by one")
+@pytest.mark.parametrize("how", ["deleted", "emptied", "one by one"])
+async def test_a_few_large_files_count_as_lost(team: Team, how: str) -> None:
+    videos = large("a.mov", 17) | large("b.mov", 17)
+    write(team.anas, videos)
+    await team.agree_on(FILES | videos)
+    if how == "one by one":
+        await team.ben_deletes("a.mov")
+        write(team.bens, {"b.mov": None})
+    else:
+        await team.ben.stop()
+        write(team.bens, dict.fromkeys(videos, "" if how == "emptied" else None))
+        await team.ben.start()
+    await team.ben.until_asked("mass-deletion", 1 if how == "one by one" else 2)
+    await team.ben.sync.answer(SHARE, "restore")
+    await team.agree_on(FILES | videos)
+
+
+async def test_rotated_checkpoints_cause_neither_a_question_nor_a_notice(team: Team) -> None:
+    async def agree_on(*checkpoints: dict[str, str]) -> None:
+        await team.agree_on(FILES | {path: text for files in checkpoints for path, text in files.items()})
+        for device in (team.ana, team.ben):
+            assert not (await device.sync.list())[0].deletions
+
+    first, second = large("run/100/weights", 50), large("run/200/weights", 32)
+    write(team.bens, first)
+    await agree_on(first)
+    write(team.bens, second)
+    await agree_on(first, second)
+    shutil.rmtree(team.bens / "run/100")
+    await agree_on(second)
+
+    # The old checkpoint goes first, and the new one is still small when that deletion has settled.
+    await team.ben.restart(timings=fast(settle_seconds=1))
+    shutil.rmtree(team.bens / "run")
+    with (write(team.bens / "run/300") / "weights").open("wb", buffering=0) as file:
+        await until(lambda: file.write(b" ") and (team.anas / "run/300").exists())
+    write(team.bens, third := large("run/300/weights", 32))
+    await agree_on(third)
+
+
 async def test_a_checkout_and_an_inbox_ask_nothing(team: Team) -> None:
     for branch in (dict.fromkeys(FILES, "another branch"), FILES):
         write(team.bens, branch)
         await team.agree_on(branch)
-    inbox = {
-        path: text for batch in range(8) for path, text in documents(f"inbox{batch % 2}/{batch}").items()
-    }
-    write(team.anas, inbox)
-    await team.agree_on(FILES | inbox)
-    await team.ben_deletes("inbox0")
-    await team.ben_deletes("inbox1")
+    for name in ("inbox0", "inbox1"):  # Together, these would be most of the folder.
+        inbox = {path: text for batch in range(4) for path, text in documents(f"{name}/{batch}").items()}
+        write(team.anas, inbox)
+        await team.agree_on(FILES | inbox)
+        await team.ben_deletes(name)
     await team.agree_on(FILES)
 
 
 @pytest.mark.smoke
 @pytest.mark.parametrize(
-    ("earlier", "new", "files_left", "asks"),
+    ("tallies", "files_left", "asks"),
     [
-        pytest.param(Tally(deleted=48), Tally(deleted=8), 32, True, id="slow deletion"),
-        pytest.param(Tally(minute=-61, deleted=48), Tally(deleted=8), 32, False, id="over an hour ago"),
-        pytest.param(Tally(emptied=48), Tally(emptied=8), 88, True, id="slow truncation"),
-        pytest.param(Tally(received=800), Tally(deleted=800), 8, True, id="many new files at once"),
-        pytest.param(Tally(received=15), Tally(deleted=15), 1, False, id="inbox"),
-        pytest.param(Tally(received=-80), Tally(deleted=1), 7, False, id="deleted by others"),
-        pytest.param(Tally(deleted=-50), Tally(deleted=50), 50, False, id="rotating checkpoints"),
-        pytest.param(Tally(deleted=50) + Tally(deleted=-50), Tally(deleted=50), 50, False, id="rebuilds"),
-        pytest.param(Tally(), Tally(deleted=-20, emptied=20), 40, False, id="first log rotation"),
-        pytest.param(Tally(emptied=-20), Tally(emptied=20), 40, False, id="later log rotation"),
+        pytest.param([Tally(deleted=48), Tally(deleted=8)], 32, True, id="slow deletion"),
+        pytest.param([Tally(minute=-61, deleted=48), Tally(deleted=8)], 32, False, id="over an hour ago"),
+        pytest.param([Tally(emptied=48), Tally(emptied=8)], 88, True, id="slow truncation"),
+        pytest.param([Tally(received=800), Tally(deleted=800)], 8, True, id="many new files at once"),
+        pytest.param([Tally(received=15), Tally(deleted=15)], 1, True, id="a few new files at once"),
+        pytest.param([Tally(received=15), *[Tally(deleted=1)] * 15], 1, True, id="new files one by one"),
+        pytest.param([Tally(received=5), Tally(deleted=5)] * 9, 1, False, id="inbox"),
+        pytest.param([Tally(received=-80), Tally(deleted=1)], 7, False, id="deleted by others"),
+        pytest.param([Tally(deleted=-50), Tally(deleted=50)] * 3, 50, False, id="rotating checkpoints"),
+        pytest.param([Tally(deleted=50), Tally(deleted=-50), Tally(deleted=50)], 50, False, id="rebuilds"),
+        pytest.param([Tally(deleted=-20, emptied=20)], 40, False, id="first log rotation"),
+        pytest.param([Tally(emptied=-20), Tally(emptied=20)], 40, False, id="later log rotation"),
     ],
 )
-def test_the_threshold(earlier: Tally, new: Tally, files_left: int, asks: bool) -> None:
-    assert is_mass_loss(sum(recent_tallies([earlier], minute=0), Tally()), new, files_left) == asks
+def test_the_threshold(tallies: list[Tally], files_left: int, asks: bool) -> None:
+    assert is_mass_loss(net_loss(recent_tallies(tallies, minute=0)), files_left, bytes_left=0) == asks
+
+
+@pytest.mark.smoke
+@pytest.mark.parametrize(
+    ("deleted_mebibytes", "mebibytes_left", "asks"),
+    [
+        ([31], 0, False),
+        ([32], 0, True),
+        ([61], 39, True),
+        ([60], 40, False),
+        ([20, 20], 0, True),
+        ([-40, 40], 0, True),
+        ([20, -20, 20], 0, False),
+    ],
+)
+def test_the_threshold_for_bytes(deleted_mebibytes: list[int], mebibytes_left: int, asks: bool) -> None:
+    loss = net_loss(Tally(deleted_bytes=size << 20) for size in deleted_mebibytes)
+    assert is_mass_loss(loss, files_left=100, bytes_left=mebibytes_left << 20) == asks
 
 
 @pytest.mark.parametrize("last", ["clients/c", "clients"])

@@ -8,7 +8,7 @@ import pytest
 
 from peer.manifest import FileEntry, Manifest
 from peer.sync import large_deletions
-from peer.sync.planning.deletions import count_unreplaced, entry_changes, files_among
+from peer.sync.planning.deletions import entry_changes, file_sizes, unreplaced
 from testkit.files import arrives, read, write
 from testkit.peers.devices import Devices, fails
 from testkit.waiting import until
@@ -41,7 +41,7 @@ def manifest(contents: dict[str, str]) -> Manifest:
 def test_moves_and_replacements_do_not_count(later: dict[str, str], count: int) -> None:
     before, after = manifest(files("kept", 1) | files("old", 5)), manifest(files("kept", 1) | later)
     changes = entry_changes(before, after)
-    assert count_unreplaced(files_among(changes.deleted), files_among(changes.added), before, after) == count
+    assert unreplaced(file_sizes(changes.deleted), file_sizes(changes.added), before, after) == count
 
 
 @pytest.mark.parametrize("was_away", [False, True])
@@ -88,6 +88,20 @@ async def test_the_status_names_a_large_deletion_until_its_files_are_restored(
     await until(lambda: read(cys) == read(bens) == expected)
     for device in (ana, ben, cy):
         await device.until_sync(lambda report: not report.deletions)
+
+
+async def test_the_status_names_the_deletion_of_a_few_large_files(devices: Devices, tmp_path: Path) -> None:
+    ana, ben = await devices.add("ana"), await devices.add("ben")
+    videos = {name: name.ljust(17 << 20) for name in ("raw/a/1", "raw/b/1", "raw/b/2", "raw/c/1")}
+    anas, bens = write(tmp_path / "anas", videos), write(tmp_path / "bens")
+    await ana.sync.add(SHARE, anas)
+    await ben.sync.add(SHARE, bens)
+    await until(lambda: read(bens) == read(anas))
+    (bens / "raw/b").rename(tmp_path / "dragged")
+    (deletion,) = (await ana.until_sync(lambda report: report.deletions)).deletions
+    assert deletion.message == "ben deleted 2 files (34.0 MiB) from boats/work, in 'raw'."
+    await ana.restore(SHARE, deleted_in=deletion.versions)
+    await ana.until_sync(lambda report: not report.deletions)
 
 
 async def test_a_withdrawal_does_not_shift_the_blame(devices: Devices, tmp_path: Path) -> None:
