@@ -112,7 +112,10 @@ def _describe_versions(engine: Engine, versions: Sequence[t.FileView]) -> list[r
     """Return an entry for each version of a share. Blocks."""
     entries = {version.version: _history_entry(version, []) for version in versions}
     for step in _steps(engine, versions):
-        entries[step.version.version] = _history_entry(step.version, _by_directory(step))
+        deleted_count = sum(
+            change.change == "removed" and change.old_bytes is not None for change in step.own
+        )
+        entries[step.version.version] = _history_entry(step.version, _by_directory(step), deleted_count)
     return list(entries.values())
 
 
@@ -316,13 +319,17 @@ def _renamed_from(engine: Engine, step: _Step, path: str) -> str:
     return ""
 
 
-def _history_entry(version: t.FileView, own: Sequence[r.Difference]) -> r.HistoryEntry:
+def _history_entry(
+    version: t.FileView, own: Sequence[r.Difference], deleted_count: int = 0
+) -> r.HistoryEntry:
     available = "no"
     if version.seeders or version.leechers:
         available = "yes" if version.seeders else "maybe"
     verb = "changed" if version.parent_id else "shared"
     summary = (
-        _summary(version.shared_by, own) if own else f"{format_user(version.shared_by)} {verb} {version.name}"
+        _summary(version.shared_by, own, deleted_count)
+        if own
+        else f"{format_user(version.shared_by)} {verb} {version.name}"
     )
     if version.is_restore:
         restored = [change.path for change in own if change.change != "removed"]
@@ -332,8 +339,11 @@ def _history_entry(version: t.FileView, own: Sequence[r.Difference]) -> r.Histor
     )
 
 
-def _summary(author: str, changes: Sequence[r.Difference]) -> str:
-    """Return a sentence such as "ben edited a.md, b.md and 3 more; deleted c.md"."""
+def _summary(author: str, changes: Sequence[r.Difference], deleted_count: int = 0) -> str:
+    """Return a sentence such as "ben edited a.md, b.md and 3 more; deleted c.md".
+
+    `deleted_count` is the number of deleted files, including those in the directories among the changes.
+    """
     resolved = {
         change.path: conflict_original_path(change.path) for change in changes if change.change == "removed"
     }
@@ -346,6 +356,7 @@ def _summary(author: str, changes: Sequence[r.Difference]) -> str:
             paths[_VERBS[change.change]].append(
                 f"{change.old_path} to {change.path}" if change.old_path else change.path
             )
-    return f"{format_user(author)} " + "; ".join(
-        f"{verb} {format_names(names, 2)}" for verb, names in paths.items()
-    )
+    clauses = {verb: f"{verb} {format_names(names, 2)}" for verb, names in paths.items()}
+    if "deleted" in clauses and deleted_count > len(resolved):
+        clauses["deleted"] += f" ({deleted_count:,} files)"
+    return f"{format_user(author)} " + "; ".join(clauses.values())

@@ -150,7 +150,7 @@ async def test_a_member_without_the_folder_sees_who_changed_and_deleted_what(
     assert await summaries(cleo, SHARE) == [
         (1, "ana shared work"),
         (2, "ben edited brief"),
-        (3, "ben deleted budget, raw; renamed todo to done"),
+        (3, "ben deleted budget, raw (3 files); renamed todo to done"),
     ]
     changes = (await ben.history(f"{SHARE}/brief")).changes
     assert [(change.changed_by, change.size_bytes, change.available) for change in changes] == [
