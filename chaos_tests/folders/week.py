@@ -9,6 +9,7 @@ days add one more difficulty; see `DAYS`. Nobody runs a repair command. The chec
 - In the evening all directories converge, and every device reports that it is up to date.
 - A device that reports "up to date" has exactly the files of the versions that it names.
 - Every saved content is in the folder, unless a user overwrote or deleted it while it was in their directory.
+- No guard asks a question.
 - A day on which each user touches only their own paths creates no conflict copy.
 
 A seed determines the order of the days, the edits and the faults, but not the timing. The small disk needs root.
@@ -103,7 +104,7 @@ class Week:
                         if device is not owner:
                             client.groups.join(GROUP)
                             admin.members.accept(GROUP, device.user, "member")
-                        client.sync.add(f"{GROUP}/work", device.directory, allow_mass_deletion=True)
+                        client.sync.add(f"{GROUP}/work", device.directory)
 
         await asyncio.to_thread(start_syncing)
         await self._until_solved(self._convergence_problem)
@@ -259,6 +260,8 @@ class Week:
         if time.monotonic() < self._edited_at + NOTICE_SECONDS:
             return "the last edit is too recent"
         for device in self._devices:
+            if questions := device.status().questions:
+                raise Violation(f"{device.user} is asked about ordinary work: {questions[0].message}")
             if problem := device.status_problem():
                 raise Violation(f"up to date is untrue: {problem}")
         with self._devices[0].client() as client:
