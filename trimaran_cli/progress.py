@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from rich.progress import TaskID
 
 WAIT_SECONDS_MIN = 1.0  # Shorter waits are not reported.
+NOTE_SECONDS_MIN = 2.0  # The minimum interval between two lines of `progress_notes`.
 
 
 class ProgressDisplay:
@@ -148,3 +149,16 @@ class _WaitNotes:
         self._printed[key] = reason
         name = "/".join(part for part in key if part)  # Send links and torrents have no group.
         self._out.note(f"{name} waits: {reason}" if reason else f"{name} continues")
+
+
+def progress_notes(out: Output) -> Callable[[str], None]:
+    """Return a function that prints a line of progress if it differs from the last one, and that is not too recent."""
+    last_line, last_printed_at = "", -NOTE_SECONDS_MIN
+
+    def note(line: str) -> None:
+        nonlocal last_line, last_printed_at
+        if line != last_line and time.monotonic() - last_printed_at >= NOTE_SECONDS_MIN:
+            last_line, last_printed_at = line, time.monotonic()
+            out.text_note(line)
+
+    return note

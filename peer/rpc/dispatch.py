@@ -52,6 +52,7 @@ from peer.rpc.shares import (  # noqa: F401
     streams,
     sync,
     sync_offers,
+    sync_wait,
     versions,
 )
 from peer.rpc.suggestions import add_suggestion

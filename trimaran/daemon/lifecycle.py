@@ -36,6 +36,9 @@ from trimaran.system.processes import has_open_file
 
 READY_SECONDS_MAX: Final = 60.0
 STOP_SECONDS_MAX: Final = 20.0
+PUBLISH_SECONDS_MAX: Final = (
+    10.0  # Before it is stopped, a daemon gets this long to publish the latest saves.
+)
 NOTE_SECONDS: Final = 5.0  # A command then says what it is waiting for.
 # The time that a starting daemon gets to write its pid, and an exiting daemon to release the lock.
 LOCK_SETTLE_SECONDS: Final = 0.5

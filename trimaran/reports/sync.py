@@ -176,7 +176,7 @@ class Question(FrozenStruct):
 
 
 class Deletion(FrozenStruct):
-    """A deletion of 100 or more files that a synced folder has applied within the last day."""
+    """A deletion of 100 or more files, or of 32 MiB or more, that a synced folder has applied within the last day."""
 
     name: str  # The share's name.
     versions: (
@@ -230,6 +230,11 @@ class SyncFolder(FolderOptions, FolderKind):
     )
     # The space that the history of all folders may take on this device. Set only by `sync.add`.
     history_budget_bytes: int = 0
+
+    @property
+    def target(self) -> str:
+        """GROUP or GROUP/NAME, as commands name the folder."""
+        return f"{self.group}/{self.name}" if self.is_single_share else self.group
 
     def with_outage(self, problems: Iterable[Diagnosis]) -> SyncFolder:
         """Return this report, as offline instead of up to date if one of the problems stops sync."""

@@ -155,6 +155,9 @@ def _started_lines(report: StartResult, router_log: Path | None) -> list[str]:
 def stop(*, common: CommonOptions = DEFAULTS) -> None:
     """Stop the daemon, and the tracker of this home if it has one.
 
+    Synced folders first get up to ten seconds to publish their latest saves, and to send them to an online device. A warning
+    names what stays on this device.
+
     This also removes the login service, until the next `trimaran start`. Sharing and syncing resume with that command, or
     with the next one that transfers files.
 
@@ -163,7 +166,7 @@ def stop(*, common: CommonOptions = DEFAULTS) -> None:
         trimaran stop
     """
     had_login_service = has_autostart(common.home_folder)
-    was_running = common.client.stop()
+    was_running = common.client.stop(on_note=common.output.note)
     if was_running:
         stopped = "the daemon and its tracker" if has_tracker(common.home_folder) else "the daemon"
         message = f"Stopped {stopped}. To start again: {command_line('start')}"

@@ -11,7 +11,9 @@ from typing import Annotated, Final
 import msgspec
 
 from cluster.api import types as t
+from peer.home.records import FolderConfig
 from peer.rpc.host import Count, Host, handles
+from peer.rpc.shares.sync_wait import publish_saves
 from state_machine.schema.names import ACCESS_KEY_NAME_PATTERN
 from trimaran import reports as r
 from trimaran.client import Client
@@ -34,6 +36,7 @@ async def rollout(
     expect: Count,
     timeout_seconds: Annotated[float, msgspec.Meta(ge=0)] | None,
     on_progress: Callable[[r.Rollout], None],
+    on_note: r.OnNote,
 ) -> r.Rollout:
     # The value may be the key's secret, so the error does not repeat it.
     if key and not re.fullmatch(ACCESS_KEY_NAME_PATTERN, key):
@@ -48,6 +51,10 @@ async def rollout(
     report = await _ask(host, group, name, version, key)
     if not wait:
         return report
+    if version is None and (folders := await _publishing_folders(host, group, name)):
+        for warning in await publish_saves(await host.engine(), folders, timeout_seconds):
+            on_note(warning)
+        report = await _ask(host, group, name, None, key)
     pause_seconds, is_stale = POLL_SECONDS, False
     with suppress(TimeoutError):
         async with asyncio.timeout_at(None if timeout_seconds is None else started_at + timeout_seconds):
@@ -70,6 +77,15 @@ async def rollout(
         details=_details(report),
         hint=f"The rollout continues. To wait again: {again}",
     )
+
+
+async def _publishing_folders(host: Host, group: str, name: str) -> list[FolderConfig]:
+    """Return this device's folders that publish a share. The engine starts only if there are any."""
+    if host.running_engine is None:
+        saved = await (await host.current_session()).synced_folders()
+        if not any(folder.publishes and (folder.group, folder.name) == (group, name) for folder in saved):
+            return []
+    return [folder for folder in (await host.engine()).sync.folders.matching(group, name) if folder.publishes]
 
 
 async def _ask(host: Host, group: str, name: str, version: int | None, key: str) -> r.Rollout:

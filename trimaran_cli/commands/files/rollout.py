@@ -1,6 +1,5 @@
 from __future__ import annotations
 
-import time
 from typing import Annotated, Final
 
 from cyclopts import Parameter
@@ -10,9 +9,9 @@ from trimaran.reports import Rollout
 from trimaran_cli.commands.common.arguments import SharedPath, WaitTimeout, parse_wait_timeout
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.output import Output
+from trimaran_cli.progress import progress_notes
 
 SHOWN_MAX: Final = 15
-NOTE_SECONDS_MIN: Final = 2.0  # The minimum interval between two progress lines.
 
 
 def rollout(
@@ -31,7 +30,8 @@ def rollout(
     done. Devices that need attention are listed first.
 
     `--wait` exits with 0 when all devices are done, with 5 when one has failed and no other is downloading, and with 3 if no
-    device syncs the group. It does not wait for devices that exclude the share or have been offline for an hour.
+    device syncs the group. It does not wait for devices that exclude the share or have been offline for an hour. If this
+    device syncs the share, its latest saves are published first, and a warning names those that cannot be.
 
     Programs that call `cached_path` are not listed. Every syncing device counts, including members' laptops. In a release job, select your servers with `--key`. A server
     that is still starting is not listed yet, so pass their number to `--expect`.
@@ -48,16 +48,15 @@ def rollout(
     """
     timeout_seconds = parse_wait_timeout(timeout, wait=wait)
     out = common.output
-    last_line, last_printed_at = "", -NOTE_SECONDS_MIN
-
-    def note(report: Rollout) -> None:
-        nonlocal last_line, last_printed_at
-        if report.summary != last_line and time.monotonic() - last_printed_at >= NOTE_SECONDS_MIN:
-            last_line, last_printed_at = report.summary, time.monotonic()
-            out.text_note(last_line)
-
+    note = progress_notes(out)
     report = common.client.rollout(
-        shared, key=key, wait=wait, expect=expect, timeout_seconds=timeout_seconds, on_progress=note
+        shared,
+        key=key,
+        wait=wait,
+        expect=expect,
+        timeout_seconds=timeout_seconds,
+        on_progress=lambda report: note(report.summary),
+        on_note=out.note,
     )
     out.result(report, lambda: _print_report(out, report))
 
