@@ -253,11 +253,18 @@ async def test_files_that_have_just_arrived_count_as_lost(team: Team, author: st
         shutil.rmtree(team.bens.with_name("bin"))
 
 
-def large(name: str, mebibytes: int) -> dict[str, str]:
-    return {name: name.ljust(mebibytes << 20)}
+@pytest.fixture
+def kibibytes_are_large(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Scale the threshold for bytes down, so that the tests need not transfer large files."""
+    for module in ("planning.losses", "publish.loss_guard", "large_deletions"):
+        monkeypatch.setattr(f"peer.sync.{module}.MASS_DELETION_BYTES_MIN", 32 << 10)
 
 
-@pytest.mark.ci_cases("emptied", "one by one")
+def large(name: str, kibibytes: int) -> dict[str, str]:
+    return {name: name.ljust(kibibytes << 10)}
+
+
+@pytest.mark.usefixtures("kibibytes_are_large")
 @pytest.mark.parametrize("how", ["deleted", "emptied", "one by one"])
 async def test_a_few_large_files_count_as_lost(team: Team, how: str) -> None:
     videos = large("a.mov", 17) | large("b.mov", 17)
@@ -275,6 +282,7 @@ async def test_a_few_large_files_count_as_lost(team: Team, how: str) -> None:
     await team.agree_on(FILES | videos)
 
 
+@pytest.mark.usefixtures("kibibytes_are_large")
 async def test_rotated_checkpoints_cause_neither_a_question_nor_a_notice(team: Team) -> None:
     async def agree_on(*checkpoints: dict[str, str]) -> None:
         await team.agree_on(FILES | {path: text for files in checkpoints for path, text in files.items()})

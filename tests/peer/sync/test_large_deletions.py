@@ -96,7 +96,7 @@ async def test_the_status_names_the_deletion_of_a_few_large_files(devices: Devic
     anas, bens = write(tmp_path / "anas", videos), write(tmp_path / "bens")
     await ana.sync.add(SHARE, anas)
     await ben.sync.add(SHARE, bens)
-    await until(lambda: read(bens) == read(anas))
+    await ben.sync.wait()
     (bens / "raw/b").rename(tmp_path / "dragged")
     (deletion,) = (await ana.until_sync(lambda report: report.deletions)).deletions
     assert deletion.message == "ben deleted 2 files (34.0 MiB) from boats/work, in 'raw'."
