@@ -155,7 +155,7 @@ def _started_lines(report: StartResult, router_log: Path | None) -> list[str]:
 def stop(*, common: CommonOptions = DEFAULTS) -> None:
     """Stop the daemon, and the tracker of this home if it has one.
 
-    Synced folders first get up to ten seconds to publish their latest saves, and to send them to an online device. A warning
+    Synced folders first get about ten seconds to publish their latest saves, and to send them to an online device. A warning
     names what stays on this device.
 
     This also removes the login service, until the next `trimaran start`. Sharing and syncing resume with that command, or
