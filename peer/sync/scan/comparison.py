@@ -12,7 +12,6 @@ import time
 from collections.abc import Callable, Collection, Container, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import partial
 from itertools import chain
 from pathlib import Path
 from typing import Final
@@ -29,7 +28,6 @@ from peer.paths import (
     path_in_share,
     with_ancestors,
 )
-from peer.patterns import Patterns
 from peer.storage import sqlite_files
 from peer.storage.hasher import ctime_to_record
 from peer.storage.ignores import IGNORED, is_rule_file
@@ -37,7 +35,7 @@ from peer.storage.index import ContentScope, FileStatus, Index, Row, Signature
 from peer.storage.plan import FOLDER_ROW, Selector
 from peer.storage.store import NO_RESOURCES, Store, open_in_copy
 from peer.storage.threads import OnRead
-from peer.storage.tree_walk import UNCHANGED_FILE, Scan, ScannedFile, ScanOptions, scan
+from peer.storage.tree_walk import UNCHANGED_FILE, Scan, ScannedFile, scan
 from peer.storage.untracked import untracked
 from peer.storage.updates.file_modes import stores_executable_bit
 from peer.sync.planning.consent import EARLIER_CHANGE
@@ -49,6 +47,7 @@ from peer.sync.private_paths import (
     is_shared,
     saved_scan_options,
 )
+from peer.sync.scan.differences import changed_files_in, deselected_paths, differences_from_rows
 from peer.sync.scan.earlier_changes import find_earlier_changes
 from peer.sync.scan.held_moves import hold_sources
 from peer.sync.scan.watches import ScanWatches
@@ -254,7 +253,10 @@ class Comparison:
         )
         try:
             scanned = scan(Path(copy.path), walk, self.only)
-            found.unselected = self._find_deselected(folder, scanned, rows, walk)
+            deselected = deselected_paths(self.store, copy, selector, scanned)
+            found.unselected = dict.fromkeys(
+                changed_files_in(deselected, scanned.path, walk, rows, self.only)
+            )
         except TrimaranError as error:
             found.issues[copy.top] = PathIssue(error.code, error.message)
             return
@@ -266,10 +268,9 @@ class Comparison:
                 "not-shareable", "it is a file, but two-way sync needs a folder"
             )
             return
-        _ignore_unstored_modes(scanned, rows)
         skipped = {*scanned.ignored, *scanned.issues}
         differences = {}
-        for path, change in _differences(scanned, rows).items():
+        for path, change in differences_from_rows(scanned, rows).items():
             if not self._is_scanned(path) or covering_path(path, skipped):
                 continue
             if path == copy.top or selector.selects(path, is_folder=_is_folder(change, rows.get(path))):
@@ -294,32 +295,6 @@ class Comparison:
         found.ignored = scanned.ignored
         if None in found.changes.values():
             hold_sources(Path(copy.path), rows, found, self.earlier.outside(self.only))
-
-    def _find_deselected(
-        self, folder: FolderConfig, scanned: Scan, rows: Mapping[str, Row], options: ScanOptions
-    ) -> dict[str, None]:
-        """Return the new and edited files in the excluded parts of the group's version.
-
-        Other excluded paths are not the group's business, so they are not entered.
-        """
-        selector, base = Selector(folder.selection), self.copy.base
-        excluded = [path for path in scanned.ignored if selector.excludes(path, is_folder=True)]
-        if not excluded or base is None or (manifest := self.store.manifest(base.manifest_id)) is None:
-            return {}
-        roots = {path for path in excluded if manifest.has_path(path_in_share(path))}
-        if not roots:
-            return {}
-        subtrees = {path for path in roots if self._is_scanned(path)}
-        subtrees.update(path for path in self.only or () if covering_path(path, roots))
-        others = [
-            pattern
-            for pattern in options.exclude
-            if not any(map(partial(Patterns([pattern]).match, is_folder=True), map(path_in_share, roots)))
-        ]
-        inside = scan(scanned.path, replace(options, exclude=others, allow_secrets=["*"]), subtrees)
-        _ignore_unstored_modes(inside, rows)
-        differences = _differences(inside, {path: rows[path] for path in inside.files if path in rows})
-        return {path: None for path, change in differences.items() if isinstance(change, ScannedFile)}
 
     def _is_scanned(self, path: str) -> bool:
         return self.only is None or covering_path(path, self.only) is not None
@@ -439,36 +414,6 @@ def _is_same_change(held: HeldChange, change: Change) -> bool:
 
 def _is_outermost_conflict_copy(path: str) -> bool:
     return bool(conflict_original_path(path)) and not conflict_original_path(parent_of(path))
-
-
-def _ignore_unstored_modes(scanned: Scan, rows: Mapping[str, Row]) -> None:
-    """Give the scanned files the executable bits of their rows, if the file system cannot store that bit."""
-    directory = scanned.path if scanned.kind == "folder" else scanned.path.parent
-    for path, file in scanned.files.items():
-        executable = path in rows and rows[path].executable
-        if file.executable != executable and file.target is None and not stores_executable_bit(directory):
-            scanned.files[path] = replace(file, executable=executable)
-
-
-def _differences(scanned: Scan, rows: Mapping[str, Row]) -> dict[str, Change]:
-    """Return the paths at which a scan differs from the rows, by metadata alone.
-
-    Deleted paths map to None.
-    """
-    changes: dict[str, Change] = dict.fromkeys(rows.keys() - scanned.files.keys() - set(scanned.folders))
-    for path in scanned.folders:
-        if path not in rows or not rows[path].is_folder:
-            changes[path] = FOLDER_ROW
-    for path, file in scanned.files.items():
-        row = rows.get(path)
-        if (
-            row is None
-            or (row.signature, row.executable) != (file.signature, file.executable)
-            or (row.is_dereferenced != file.is_dereferenced and file.target is None)
-            or not row.matches_ctime(file.ctime_ns)
-        ):
-            changes[path] = file
-    return changes
 
 
 def _matches_row(tree: Tree, path: str, row: Row, storage_root: Path) -> bool:
