@@ -37,6 +37,8 @@ DEVICES_MAX: Final = 8  # The most devices that one check asks.
 DETAILS_MAX: Final = 50  # The most files that an error lists.
 BUSY_SECONDS_MAX: Final = 60.0  # How long a busy device is asked again.
 BUSY_PAUSE_SECONDS: Final = 0.5
+VERIFIED_BYTES_PER_SECOND_MIN: Final = 2 << 20
+FILE_OVERHEAD_BYTES: Final = 64 << 10  # Opening a file takes about as long as reading this much.
 _RESPONSE_BYTES_MAX: Final = 16 * VERIFIED_FILES_MAX
 
 
@@ -125,8 +127,11 @@ class CopyCheck:
                     continue
                 try:
                     request = partial(self._request, discard.group, manifest_id, endpoint)
-                    await _confirm(discard, left, device, request, on_progress)
+                    async with asyncio.timeout(_seconds_to_verify(left.files)):
+                        await _confirm(discard, left, device, request, on_progress)
                     left.reasons.append(f"{device} has no intact copy, or is removing it too.")
+                except TimeoutError:
+                    left.reasons.append(f"{device} takes too long to verify its copy.")
                 except FetchError as error:
                     left.reasons.append(f"{device} cannot confirm a copy: {error}.")
         if not left.reasons:
@@ -138,13 +143,17 @@ class CopyCheck:
         """Return a version's manifest id, and its holders, best first. Those that are offline have no endpoint."""
         agent, group, name = self._agent, discard.group.name, discard.name
 
-        async def find() -> tuple[t.SwarmResponse, list[Holder]]:
+        async def find() -> tuple[t.SwarmResponse, list[Holder]] | None:
             await agent.ensure_token(group)
+            if agent.credentials.is_former_group(*discard.group):
+                return None  # The members of the new group must not learn the hashes.
             manifest_id = (await agent.client.send(t.ShowFile(group, name, version))).file.manifest_id
             swarm = await agent.client.show_swarm(group, name, manifest_id=manifest_id, is_stuck=True)
             return swarm, (await agent.client.send(t.ListCopies(group, name, version))).holders
 
-        swarm, holders = await agent.fail_fast(find())
+        if (found := await agent.fail_fast(find())) is None:
+            return "", []
+        swarm, holders = found
         online = {peer.peer_id: Endpoint(peer.peer_id, tuple(peer.addresses)) for peer in swarm.peers}
         holders.sort(key=lambda holder: (holder.peer_id not in online, not holder.is_in_replica))
         return swarm.manifest_id, [
@@ -201,6 +210,12 @@ async def _confirm(
             if is_intact:
                 del left.files[file_hash]
         batch, offset = batch[len(verified.intact) :], verified.offset
+
+
+def _seconds_to_verify(files: Mapping[bytes, Content]) -> float:
+    """Return how long one device may take, so that it cannot keep the others from being asked."""
+    size_bytes = sum(file.size_bytes + FILE_OVERHEAD_BYTES for file in files.values())
+    return 2 * BUSY_SECONDS_MAX + size_bytes / VERIFIED_BYTES_PER_SECOND_MIN
 
 
 def _with_content(files: Mapping[bytes, Content]) -> dict[bytes, Content]:

@@ -16,7 +16,7 @@ from peer.manifest import Manifest
 from peer.paths import base_name, path_in_share
 from peer.session.engine import Engine
 from peer.sharing.copy_check import Content, Discard
-from peer.storage.index import is_file
+from peer.storage.index import ContentScope, is_file
 from peer.storage.plan import Selector
 from peer.sync.state.live_copy import LiveCopy
 from trimaran.errors import TrimaranError, usage_error
@@ -93,7 +93,7 @@ async def _files_to_confirm(
             row.content: Content(path, row.signature.size_bytes)
             for path, row in engine.store.index.iter_rows(copy)
             if row.is_file and row.content not in confirmed and selector.selects(path)
-            if not is_replaced(path, row.content)
+            if row.scope is ContentScope.GROUP and not is_replaced(path, row.content)
         }
 
     version = copy.base.version if copy.base else None
@@ -105,7 +105,7 @@ async def _delete_files(
 ) -> None:
     """Move the selected files that have no local changes to the trash, and delete those that are `confirmed`.
 
-    The others were replaced in the group. They stay in the trash, where an update would have put them.
+    The group has replaced the others, or does not have them. They stay in the trash, where an update would have put them.
     """
     copy = live.copy
     trashed = await engine.sync.deselection.trash_unchanged(live, folder, selector, "deselected them")

@@ -75,8 +75,7 @@ def changed_files_in(
         return any(patterns.match(path_in_share(path), is_folder=True) for path in deselected)
 
     others = [pattern for pattern in options.exclude if not deselects(pattern)]
-    # Nothing here is published, so no file is searched for secrets.
-    inside = scan(root, replace(options, exclude=others, allow_secrets=["*"]), subtrees)
+    inside = scan(root, replace(options, exclude=others), subtrees)
     own_rows = {path: rows[path] for path in inside.files if path in rows}
     for path, change in differences_from_rows(inside, own_rows).items():
         if isinstance(change, ScannedFile):

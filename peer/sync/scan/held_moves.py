@@ -8,13 +8,13 @@ from __future__ import annotations
 
 import os
 import stat
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 from peer.home.records import PathIssue
-from peer.paths import base_name, outermost_paths, parent_of, path_in_share, with_ancestors
+from peer.paths import base_name, is_utf8, outermost_paths, parent_of, path_in_share, with_ancestors
 from peer.storage.index import Row, Signature
 from peer.storage.tree_walk import MOUNT_POINT, encodable
 from peer.sync.state.local_state import Observation
@@ -57,15 +57,15 @@ def _held_back(observation: Observation) -> Iterator[str]:
 
 
 def _targets(
-    deleted: Collection[str], rows: Mapping[str, Row], root: Path, held_back: Iterable[str]
+    deleted: Collection[str], rows: Mapping[str, Row], root: Path, held_back: Collection[str]
 ) -> dict[str, str]:
     """Return those `deleted` paths that have moved, each with the path in `held_back` that covers its new place."""
     by_inode = {rows[path].signature.inode: path for path in deleted if not rows[path].is_folder}
     targets: dict[str, str] = {}
     places: dict[str, str] = {}  # Each entry that is held back, with the path in `held_back` that covers it.
     moved_directories: dict[str, str] = {}
-    for held in held_back:
-        for path, status in _entries(root.parent, held):
+    for held, location in _locations(root.parent, held_back):
+        for path, status in _entries(root.parent, location):
             places[path] = held
             if stat.S_ISDIR(status.st_mode):
                 # The user may have moved any older file into an own directory, and then have closed it.
@@ -83,13 +83,18 @@ def _targets(
     return targets
 
 
-def _entries(parent: Path, path: str) -> Iterator[tuple[str, os.stat_result]]:
-    """Yield the entries at and below the path of an issue, which cannot spell a name that is not UTF-8."""
-    pending = [path]
-    if "\N{REPLACEMENT CHARACTER}" in path:
+def _locations(parent: Path, paths: Collection[str]) -> Iterator[tuple[str, str]]:
+    """Yield each path of an issue with its path on the disk. They differ for a name that is not UTF-8."""
+    yield from zip(paths, paths, strict=True)
+    for directory in {parent_of(path) for path in paths if "\N{REPLACEMENT CHARACTER}" in path}:
         with suppress(OSError):
-            siblings = (f"{parent_of(path)}/{name}" for name in list_folder(parent / parent_of(path)))
-            pending = [sibling for sibling in siblings if encodable(sibling) == path]
+            entries = (f"{directory}/{name}" for name in list_folder(parent / directory) if not is_utf8(name))
+            yield from ((encodable(entry), entry) for entry in entries if encodable(entry) in paths)
+
+
+def _entries(parent: Path, path: str) -> Iterator[tuple[str, os.stat_result]]:
+    """Yield the entries at and below a path."""
+    pending = [path]
     while pending:
         path = pending.pop()
         with suppress(OSError):

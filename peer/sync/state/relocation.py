@@ -17,6 +17,7 @@ from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 from itertools import islice
 from pathlib import Path
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -30,6 +31,8 @@ from peer.sync.state.live_copy import LiveCopy
 from trimaran.system.durable_files import write_durably
 from trimaran.system.entries import is_link, link_status, remove_tree
 from trimaran.system.mounts import storage_id
+
+INODES_COMPARED_MAX: Final = 20
 
 
 def marker_path(copy: WorkingCopy, folder: FolderConfig) -> Path:
@@ -137,15 +140,12 @@ def is_same_folder(index: Index, copies: Iterable[WorkingCopy], folder: FolderCo
 
 
 def is_original(index: Index, copies: Collection[WorkingCopy], folder: FolderConfig, path: str) -> bool:
-    """Like `is_same_folder`, but not for a copy that merely has the same files. A move keeps the marker or the inodes."""
-    for copy in copies:
-        moved = transitions.move_with_folder(copy, folder.path, path)
-        files = ((inner, row) for inner, row in index.iter_rows(copy) if row.is_file)
+    """Like `is_same_folder`, but not for a copy, which has the marker too. Only a move keeps the inodes."""
+    files = ((copy, inner, row) for copy in copies for inner, row in index.iter_rows(copy) if row.is_file)
+    for copy, inner, row in islice(files, INODES_COMPARED_MAX):
         with suppress(OSError):
-            if marker_path(moved, folder).exists() or any(
-                Signature.from_stat(link_status(Path(moved.path, path_in_share(inner)))) == row.signature
-                for inner, row in islice(files, 1)
-            ):
+            status = link_status(Path(path + copy.path.removeprefix(folder.path), path_in_share(inner)))
+            if Signature.from_stat(status) == row.signature:
                 return is_same_folder(index, copies, folder, path)
     return False
 

@@ -38,12 +38,13 @@ def place_problem(
         )
         return _blocked("directory-missing", message)
     if not folder.link and not os.path.lexists(folder.path) and any(copy.base for copy in copies):
-        for path in _nearby_paths(folder):
-            if path not in in_use and relocation.is_original(index, copies, folder, path):
-                move = command_line("sync move", folder.target, path)
-                return _blocked(
-                    "folder-moved", f"it was moved or renamed to {path}. To sync it there: {move}", path
-                )
+        nearby = {path for path in _nearby_paths(folder) if path not in in_use}
+        found = [path for path in nearby if relocation.is_original(index, copies, folder, path)]
+        if len(found) == 1:  # A copy that consists of hard links looks like the original.
+            move = command_line("sync move", folder.target, *found)
+            return _blocked(
+                "folder-moved", f"it was moved or renamed to {found[0]}. To sync it there: {move}", *found
+            )
     if folder.is_group_folder:
         return _missing_group_folder(folder)
     again = f"add it again after {command_line('sync remove', folder.target, folder.path)}"

@@ -175,7 +175,7 @@ async def test_changes_in_a_folder_that_moved_to_another_disk_are_published_with
     await until_up_to_date(ana)
     new = write(shutil.copytree(old, tmp_path / "new"), a="edited", b=None)
     shutil.rmtree(old)
-    assert "sync move" in (await ana.until_sync(lambda report: report.moved_to == str(new))).reason
+    assert "sync move" in (await ana.until_skipped("site", "deleted-locally")).reason
     await ana.sync.move("boats/site", new)
     await eventually(lambda: ana.file_paths("boats/site"), lambda paths: paths == ["a", "c", "d"])
     await until_up_to_date(ana)

@@ -94,6 +94,20 @@ async def test_a_device_that_cannot_be_asked_confirms_nothing(pair: Pair) -> Non
     assert any(0 < step.done_bytes < len(BIG) for step in progress)
 
 
+async def test_a_new_group_of_the_same_name_is_not_asked(devices: Devices, tmp_path: Path) -> None:
+    ben, trackers = await devices.add("ben"), devices.trackers
+    await ben.sync.add(SHARE, bens := write(tmp_path / "bens", FILES))
+    await ben.stop()
+    await trackers.call("DELETE", "/v1/groups/boats", login=devices.owner_login)
+    await trackers.group("boats", await trackers.user("mal"), {"ben": devices.owner_login})
+    mal = await devices.sign_in("mal")
+    await mal.sync.add(SHARE, write(tmp_path / "mals", FILES))
+    await ben.start()
+    await ben.until_sync(lambda report: report.reason_code == "group-replaced")
+    error = await fails("last-copy", ben.sync.select(SHARE, bens, remove=["raw"]))
+    assert "mal" not in error.message and read(bens) == FILES
+
+
 async def test_a_device_that_is_freeing_a_file_does_not_vouch_for_it(pair: Pair) -> None:
     server = pair.ben.internals.engine.server
     verify, is_asked, may_respond = server.routes["POST", "verify", False], asyncio.Event(), asyncio.Event()

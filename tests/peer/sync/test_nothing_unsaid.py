@@ -73,6 +73,7 @@ async def test_a_moved_folder_is_found(
     write(tmp_path / "home/projects/another", FILES | {"brief": "other"})
     await ana.sync.add(SHARE, work, mode=mode)
     await eventually(ana.sync.list, lambda reports: reports[0].sync_state is SyncState.UP_TO_DATE)
+    write(shutil.copytree(work, work.with_name("0 copy")), salaries="private")
     write((tmp_path / target).parent)
     (tmp_path / source).rename(tmp_path / target)
     (report,) = await ana.sync.list()
