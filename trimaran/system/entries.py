@@ -78,6 +78,9 @@ if TYPE_CHECKING:
         Any entry that redirects to another name has the type `S_IFLNK`.
         """
 
+    def birth_time_ns(path: str | Path) -> int | None:
+        """Return when an entry's inode was created. Only Linux, which soon reuses an inode, tells. Never raises."""
+
     def is_link(path: str | Path) -> bool:
         """Return whether `link_status` finds a link. Never raises."""
 

@@ -10,6 +10,8 @@ from functools import lru_cache
 from pathlib import Path, PurePosixPath
 from typing import NamedTuple
 
+from trimaran.system.file_systems import file_system_id
+
 
 class _Mount(NamedTuple):
     """A line of the table; see proc_pid_mountinfo(5)."""
@@ -34,10 +36,11 @@ def storage_id(path: str) -> str:
     mount, _ = _mount_of(path)
     if mount is None:
         point = next(filter(os.path.ismount, (Path(path), *Path(path).parents)), Path(path))
-        return str(point.stat().st_dev if sys.platform == "win32" else point)
+        # Python 3.12 has widened the serial number of a volume.
+        return str(int(file_system_id(point)) & 0xFFFFFFFF if sys.platform == "win32" else point)
     disk = mount.source
-    if sys.platform == "linux" and disk.startswith("/dev/"):  # Such names depend on the order of detection.
-        disk = str(os.statvfs(mount.point).f_fsid)
+    if disk.startswith("/dev/"):  # Such names depend on the order of detection.
+        disk = file_system_id(Path(mount.point))
     return f"{disk}:{PurePosixPath(mount.root, os.path.relpath(path, mount.point))}"
 
 

@@ -51,7 +51,7 @@ COMMANDS: dict[str, dict[str, str]] = {
         "log files.history:log": "List the versions of a share or of one file.",
         "diff files.history:diff": "List the files that differ between two versions.",
         "mv files.history:mv": "Rename a share within its group.",
-        "unshare files.share:unshare": "Stop serving a share from this device. No file is deleted.",
+        "unshare files.share:unshare": "Stop serving a share from this device. The current files stay.",
         "rm files.history:rm": "Delete a share, one version of it, or one path in it.",
         "restore files.history:restore": "Bring back an earlier version or a deleted share.",
         "trash files.trash:app": "List, restore and delete the files that updates have replaced on this device.",

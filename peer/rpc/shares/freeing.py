@@ -6,6 +6,7 @@ See docs/decisions/selective-sync.md.
 from __future__ import annotations
 
 import asyncio
+from collections import defaultdict
 from collections.abc import AsyncIterator, Collection, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 
@@ -43,7 +44,9 @@ async def changing_selection(
     await engine.sync.folders.check(changed)
     selector = Selector(Selection(deselected, has_name=folder.is_group_folder))
     paths = [f"{base_name(folder.path)}/{path}" for path in remove] if folder.is_single_share else remove
-    tops = {path.partition("/")[0] for path in paths}
+    tops: defaultdict[str, list[str]] = defaultdict(list)
+    for path in paths:
+        tops[path.partition("/")[0]].append(path)
     confirmed: dict[LiveCopy, set[bytes]] = {
         live: set() for live in engine.sync.copies.in_folder(folder) if live.copy.top in tops
     }
@@ -64,7 +67,7 @@ async def changing_selection(
         yield changed
         await engine.sync.folders.change(folder, changed)
         for live, file_hashes in confirmed.items():
-            if await asyncio.to_thread(any, engine.store.index.rows_at(live.copy, paths)):
+            if await asyncio.to_thread(any, engine.store.index.rows_at(live.copy, tops[live.copy.top])):
                 await _delete_files(engine, live, changed, selector, file_hashes)
     await asyncio.to_thread(engine.history.collect)
 

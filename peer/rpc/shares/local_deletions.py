@@ -51,14 +51,9 @@ def _published_deletions(copy: WorkingCopy) -> set[str]:
 
 def _unpublished_deletions(live: LiveCopy) -> list[str]:
     """Return the deleted paths that the guard holds or has yet to judge, except those that the user has confirmed."""
-    held = live.copy.held
-    asked = [
-        path
-        for path, change in held.items()
-        if change.kind == "deleted" and change.awaits_answer and not change.is_earlier
-    ]
-    changes = live.local.observation.changes
-    return asked + [path for path, change in changes.items() if change is None and path not in held]
+    held, found = live.copy.held, live.local.observation
+    asked = [path for path, change in held.items() if change.is_accidental_deletion]
+    return [*asked, *(found.deleted_paths - found.sources_of(found.changes) - held.keys())]
 
 
 def _outermost_deleted(copy: WorkingCopy, paths: Iterable[str]) -> list[str]:

@@ -189,8 +189,10 @@ def _unfinished(report: SyncFolder, outcome: str, code: str) -> TrimaranError:
         message = f"{outcome}: {report.target} is offline, because no tracker is reachable."
         return UnavailableError(message, code="cluster-unavailable", details=_details(report))
     reason = f" ({report.reason})" if report.reason else ""
+    is_unchecked = report.sync_state is SyncState.UP_TO_DATE  # The time has run out during the scan.
+    state = "still being checked" if is_unchecked else report.sync_state.value.replace("-", " ")
     return UnfinishedError(
-        f"{outcome}: {report.target} is {report.sync_state.value.replace('-', ' ')}{reason}.",
+        f"{outcome}: {report.target} is {state}{reason}.",
         code=code,
         details=_details(report),
         hint=f"Syncing continues. To wait again: {command_line('sync wait', report.target)}",
@@ -229,7 +231,11 @@ async def publish_saves(
             report = await engine.sync.reports.folder_report(folder)
             if not _unpublished(report):
                 return f"{folder.path} could not be checked for unpublished changes."
-        paths = _unpublished(report)
+        held = engine.sync.copies.held_paths(folder).items()
+        issues = ((live.copy.parent / path).as_posix() for live, paths in held for path in paths)
+        paths = sorted({*_unpublished(report), *issues})
+        if not paths and folder.publishes and report.sync_state in (SyncState.BLOCKED, SyncState.STALLED):
+            return f"Changes in {folder.path} cannot be published: {report.reason.rstrip('.')}."
         return f"Changes to {format_names(paths)} are not published." if paths else ""
 
     return list(filter(None, await asyncio.gather(*map(publish, folders))))

@@ -121,6 +121,9 @@ class LossGuard:
         """Return the size of the files that were published shortly before these losses, and may replace them."""
         if copy.base is None or tally is None or tally.deleted_bytes <= 0:
             return 0
+        earlier_bytes = sum(max(0, earlier.deleted_bytes) for earlier in copy.tallies)
+        if not copy.held and earlier_bytes + tally.deleted_bytes < MASS_DELETION_BYTES_MIN:
+            return 0  # A small deletion must not read the whole manifest.
         base = await asyncio.to_thread(self._store.manifest, copy.base.manifest_id)
         if base is None:
             return 0

@@ -19,6 +19,7 @@ from peer.download.errors import bad_manifest
 from peer.home.records import FolderConfig, PathIssue, Selection, WorkingCopy
 from peer.manifest import Manifest, ManifestError
 from peer.paths import (
+    PathsWhere,
     conflict_label,
     covering_path,
     may_overlap,
@@ -62,7 +63,6 @@ from peer.sync.private_paths import private_paths_of
 from peer.sync.receive import guards
 from peer.sync.receive.consent import check_permission, new_unsafe_paths
 from peer.sync.receive.job import UpdateJob, Work, unchanged_files
-from peer.sync.scan.comparison import PathsWhere
 from peer.sync.state import folder_settings
 from peer.sync.state.copies import WorkingCopies
 from trimaran.errors import NoSpaceError, NotFoundError
@@ -186,7 +186,7 @@ class Merger:
         if awaiting_move:
             # What both sides have removed does not wait for the move. If its row stayed, and the group put the file
             # back, this device would publish a deletion.
-            removed = (rows.keys() - wanted.keys()) & job.live.local.deleted_paths
+            removed = (rows.keys() - wanted.keys()) & job.live.local.observation.deleted_paths
             plan.deleted_rows += sorted(path for path in removed if covering_path(path, awaiting_move))
         return plan
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 import stat
 import time
-from collections.abc import Callable, Collection, Container, Iterable, Iterator, Mapping
+from collections.abc import Collection, Container, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from itertools import chain
@@ -20,6 +20,7 @@ from msgspec.structs import replace
 
 from peer.home.records import FolderConfig, HeldChange, PathIssue, Selection, WorkingCopy
 from peer.paths import (
+    PathsWhere,
     conflict_original_path,
     covering_path,
     is_utf8,
@@ -73,16 +74,6 @@ _HELD: Final = {
 }
 # Stands for the row of every file that is exactly as recorded, so that a full scan needs little memory.
 _UNCHANGED_ROW: Final = Row(bytes(HASH_BYTES), UNCHANGED_FILE.signature)
-
-
-@dataclass(frozen=True)
-class PathsWhere:
-    """The paths that satisfy a condition. Unlike a set, this takes no memory for each path."""
-
-    condition: Callable[[str], object]
-
-    def __contains__(self, path: object) -> bool:
-        return bool(self.condition(str(path)))
 
 
 ALL_PATHS: Final = PathsWhere(lambda path: True)

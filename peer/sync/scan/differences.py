@@ -16,6 +16,7 @@ from peer.storage.store import Store
 from peer.storage.tree_walk import Scan, ScannedFile, ScanOptions, scan
 from peer.storage.updates.file_modes import stores_executable_bit
 from peer.sync.state.local_state import Change
+from trimaran.values import exact_pattern
 
 
 def differences_from_rows(scanned: Scan, rows: Mapping[str, Row]) -> dict[str, Change]:
@@ -74,7 +75,8 @@ def changed_files_in(
         patterns = Patterns([pattern])
         return any(patterns.match(path_in_share(path), is_folder=True) for path in deselected)
 
-    others = [pattern for pattern in options.exclude if not deselects(pattern)]
+    exact = {exact_pattern(path_in_share(path)) for path in deselected}  # Thousands of them are not matched.
+    others = [pattern for pattern in options.exclude if pattern not in exact and not deselects(pattern)]
     inside = scan(root, replace(options, exclude=others), subtrees)
     own_rows = {path: rows[path] for path in inside.files if path in rows}
     for path, change in differences_from_rows(inside, own_rows).items():

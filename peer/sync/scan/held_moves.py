@@ -1,7 +1,6 @@
 """Holds back the deletion that is one half of a move, for as long as the other half cannot be published. Blocks.
 
-A file has moved if its inode is at or below a path that is held back. A file system may give the inode of a deleted file
-to a new one, but that mistake only delays the deletion.
+A file has moved if its inode is at or below a path that is held back.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ from peer.paths import base_name, is_utf8, outermost_paths, parent_of, path_in_s
 from peer.storage.index import Row, Signature
 from peer.storage.tree_walk import MOUNT_POINT, encodable
 from peer.sync.state.local_state import Observation
-from trimaran.system.entries import link_status, list_folder
+from trimaran.system.entries import birth_time_ns, link_status, list_folder
 
 HELD_MOVE: Final = "held-move"
 
@@ -32,7 +31,7 @@ def hold_sources(root: Path, rows: Mapping[str, Row], found: Observation, earlie
 
     `earlier` names the paths that are held back outside the scanned subtrees.
     """
-    deleted = {path for path, change in found.changes.items() if change is None}
+    deleted = found.deleted_paths
     targets = _targets(deleted, rows, root, outermost_paths({*_held_back(found), *_held_back(earlier)}))
     kept = deleted.intersection(with_ancestors(targets))
     for path in kept:
@@ -44,7 +43,8 @@ def hold_sources(root: Path, rows: Mapping[str, Row], found: Observation, earlie
         for path in listed.intersection(with_ancestors([source])):
             place = encodable(path_in_share(target))
             found.issues[path] = PathIssue(
-                HELD_MOVE, f"the group keeps it, because it has moved to {place!r}, which is not shared yet"
+                HELD_MOVE,
+                f"the group keeps it, because it seems to have moved to {place!r}, which is not shared yet",
             )
 
 
@@ -72,7 +72,9 @@ def _targets(
                 if _is_closed(root.parent / path) and status.st_uid == link_status(root).st_uid:
                     older = (old for old in by_inode.values() if rows[old].ctime_ns <= status.st_ctime_ns)
                     targets |= dict.fromkeys(older, held)
-            elif (source := by_inode.get(Signature.from_stat(status).inode)) is not None:
+                continue
+            source = by_inode.get(Signature.from_stat(status).inode)
+            if source is not None and not _has_reused_inode(root.parent / path, status, source, rows[source]):
                 targets[source] = held
                 moved_directories[parent_of(source)] = parent_of(path)
     # An empty directory has no inode in its row, and an editor saves a file under a new one.
@@ -102,6 +104,13 @@ def _entries(parent: Path, path: str) -> Iterator[tuple[str, os.stat_result]]:
             yield path, status
             if stat.S_ISDIR(status.st_mode):
                 pending += (f"{path}/{name}" for name in list_folder(parent / path))
+
+
+def _has_reused_inode(file: Path, status: os.stat_result, source: str, row: Row) -> bool:
+    """Whether a file is a new one that has got the inode of the deleted `source`."""
+    if status.st_mtime_ns == row.signature.mtime_ns or file.name == base_name(source):
+        return False
+    return (birth_time_ns(file) or 0) > max(row.ctime_ns, row.signature.mtime_ns)
 
 
 def _is_closed(directory: Path) -> bool:

@@ -14,12 +14,11 @@ from functools import partial
 from typing import Final
 
 from peer.home.records import FolderConfig, WorkingCopy
-from peer.paths import covering_path, is_internal_name, is_utf8, parent_of
+from peer.paths import PathsWhere, covering_path, is_internal_name, is_utf8, parent_of
 from peer.settings import Timings
 from peer.storage import sqlite_files
 from peer.storage.plan import Selector
 from peer.supervision.supervisor import Supervisor
-from peer.sync.scan.comparison import PathsWhere
 from peer.sync.scan.scanner import Scanner
 from peer.sync.scan.watches import Watches
 from peer.sync.state.copies import WorkingCopies

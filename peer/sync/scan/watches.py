@@ -23,6 +23,7 @@ from peer.supervision.stacks import idle
 from peer.sync.scan import notifications
 from peer.sync.state.live_copy import LiveCopy
 from trimaran.system import file_systems
+from trimaran.system.features import WATCHES_EACH_DIRECTORY
 from trimaran.tasks import wait_for_event
 
 log = logging.getLogger("trimaran.peer.sync")
@@ -169,8 +170,8 @@ class ScanWatches:
             self._watches.remove_unused(watched, self._number, None)
             place = Path(self._copy_path if os.path.lexists(self._copy_path) else self._location(""))
             watched.is_reliable = file_systems.reports_all_changes(place)
-            if file_systems.is_on_network_file_system(place):
-                self.problem = "a network disk does not report the changes that other devices make"
+            if WATCHES_EACH_DIRECTORY and not watched.is_reliable and os.path.lexists(place):
+                self.problem = "its file system may not report every change, as on a network disk"
             watched.problem = self.problem
         else:
             # Most scans are of a few files, and must not go through all watches.

@@ -358,6 +358,8 @@ class WorkingCopies:
             finally:
                 if live not in self:  # The record is deleted even if the caller was cancelled meanwhile.
                     del self.records[copy.id]
+                    if live.is_saved and live.synced_folder is not None:
+                        self.folders_changed.set()  # This ends its watches.
                     self.on_vacated(copy.group, copy.path, copy.share_id)
         if not keeps_offers:
             await self.release(copy.group, copy.share_id)

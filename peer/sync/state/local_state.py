@@ -64,6 +64,11 @@ class Observation(Struct):
     hashed: dict[str, tuple[Signature, int]] = {}
     has_unread: bool = False  # Some file must be hashed, and the scan was not allowed to.
 
+    @property
+    def deleted_paths(self) -> set[str]:
+        """The deletions that wait to be published, whether or not they have settled."""
+        return {path for path, change in self.changes.items() if change is None}
+
     def mentions(self, path: str) -> bool:
         """Whether the path was found to be changed, untracked or left out."""
         return any(path in getattr(self, name) for name in _BY_PATH)
@@ -73,7 +78,7 @@ class Observation(Struct):
         inodes = {
             file.signature.inode for file in map(self.changes.get, paths) if isinstance(file, ScannedFile)
         }
-        deleted = {path for path, change in self.changes.items() if change is None}
+        deleted = self.deleted_paths
         moved = (
             path for path in deleted & self.modified.keys() if self.modified[path].signature.inode in inodes
         )
@@ -129,11 +134,6 @@ class LocalState:
             for path, change in self.observation.changes.items()
             if isinstance(change, ScannedFile) and change.target is None
         }
-
-    @property
-    def deleted_paths(self) -> set[str]:
-        """The deletions that wait to be published, whether or not they have settled."""
-        return {path for path, change in self.observation.changes.items() if change is None}
 
     def record(
         self, found: Observation, now: float, settle_seconds: float, busy_timeout_seconds: float

@@ -13,7 +13,7 @@ import filecmp
 import os
 import stat
 import time
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from itertools import islice
 from pathlib import Path
@@ -54,7 +54,9 @@ def check_storage(index: Index, live: LiveCopy) -> None:
             return
         if copy.storage and copy.base is not None and copy.base.size_bytes:
             is_mirror = folder.undoes_local_changes and metadata.mirror_marker(folder).exists()
-            if not (is_mirror or is_same_folder(index, [copy], folder, folder.path)):
+            # The id of some file systems changes when their disk is plugged in again.
+            is_same_disk = any(with_same_inodes(index, [copy], folder, [folder.path]))
+            if not (is_mirror or is_same_disk or is_same_folder(index, [copy], folder, folder.path)):
                 return
         elif not copy.exists() or metadata.is_disk_unavailable(replace(copy, storage=""), folder):
             return
@@ -139,15 +141,23 @@ def is_same_folder(index: Index, copies: Iterable[WorkingCopy], folder: FolderCo
     return has_files and not any(any(_differing_paths(index, copy)) for copy in moved)
 
 
-def is_original(index: Index, copies: Collection[WorkingCopy], folder: FolderConfig, path: str) -> bool:
-    """Like `is_same_folder`, but not for a copy, which has the marker too. Only a move keeps the inodes."""
-    files = ((copy, inner, row) for copy in copies for inner, row in index.iter_rows(copy) if row.is_file)
-    for copy, inner, row in islice(files, INODES_COMPARED_MAX):
-        with suppress(OSError):
-            status = link_status(Path(path + copy.path.removeprefix(folder.path), path_in_share(inner)))
-            if Signature.from_stat(status) == row.signature:
-                return is_same_folder(index, copies, folder, path)
-    return False
+def with_same_inodes(
+    index: Index, copies: Iterable[WorkingCopy], folder: FolderConfig, paths: Iterable[str]
+) -> Iterator[str]:
+    """Yield the paths that have one of a folder's first files itself, and not just a copy of it."""
+    files = (
+        (f"{copy.path.removeprefix(folder.path)}/{path_in_share(inner)}", row.signature)
+        for copy in copies
+        for inner, row in index.iter_rows(copy)
+        if row.is_file
+    )
+    samples = list(islice(files, INODES_COMPARED_MAX))
+    for path in paths:
+        for inner, signature in samples:
+            with suppress(OSError):
+                if Signature.from_stat(link_status(Path(path + inner))) == signature:
+                    yield path
+                    break
 
 
 def is_exact_copy(original: Path, copy: Path) -> bool:

@@ -28,7 +28,6 @@ from peer.sync.planning.statuses import FOLDER_PAUSED, STARTING, SYNCED_ELSEWHER
 from peer.sync.planning.targets import why_mode_is_unsupported
 from peer.sync.planning.versions import has_version
 from peer.sync.reconciler import Reconciler
-from peer.sync.scan.comparison import PathsWhere
 from peer.sync.scan.watches import Watches
 from peer.sync.state.copies import WorkingCopies
 from peer.sync.state.live_copy import LiveCopy
@@ -224,12 +223,12 @@ class FolderReports:
     async def _probe_disk(self, folder: FolderConfig) -> tuple[PlaceProblem | None, list[Path]] | None:
         """Return a folder's `place_problem` and `_top_level_entries`, or None if its disk does not respond."""
         copies = [live.copy for live in self._copies.in_folder(folder)]
-        in_use = PathsWhere(
-            lambda path: any(copy.path == path for copy in list(self._copies.records.values()))
-        )
 
         def probe(_: object) -> tuple[PlaceProblem | None, list[Path]]:
-            return place_problem(self._store.index, folder, copies, in_use), _top_level_entries(folder)
+            return (
+                place_problem(self._store.index, folder, copies, self._copies.records),
+                _top_level_entries(folder),
+            )
 
         # With a quota of its own, a folder's probes neither wait for scans nor fill the pool while they hang.
         task = self._probes.start(self._scan_threads.run(probe, author=Author(folder.path, "status")))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Collection, Container, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
 from itertools import islice
 from pathlib import Path
@@ -28,9 +28,9 @@ class PlaceProblem(NamedTuple):
 
 
 def place_problem(
-    index: Index, folder: FolderConfig, copies: Collection[WorkingCopy], in_use: Container[str]
+    index: Index, folder: FolderConfig, copies: Collection[WorkingCopy], records: Mapping[int, WorkingCopy]
 ) -> PlaceProblem | None:
-    """Return what keeps a folder from syncing at its path. The paths `in_use` belong to other working copies."""
+    """Return what keeps a folder from syncing at its path. `records` has all working copies of this device."""
     if folder.link and (target := real_path(folder.link)) != folder.path:
         retry = command_line("sync add", folder.target)
         message = (
@@ -38,8 +38,12 @@ def place_problem(
         )
         return _blocked("directory-missing", message)
     if not folder.link and not os.path.lexists(folder.path) and any(copy.base for copy in copies):
-        nearby = {path for path in _nearby_paths(folder) if path not in in_use}
-        found = [path for path in nearby if relocation.is_original(index, copies, folder, path)]
+        nearby = set(_nearby_paths(folder)) - {copy.path for copy in list(records.values())}
+        found = [
+            path
+            for path in relocation.with_same_inodes(index, copies, folder, nearby)
+            if relocation.is_same_folder(index, copies, folder, path)
+        ]
         if len(found) == 1:  # A copy that consists of hard links looks like the original.
             move = command_line("sync move", folder.target, *found)
             return _blocked(
@@ -86,8 +90,7 @@ def _nearby_paths(folder: FolderConfig) -> Iterator[str]:
     candidates = [sibling.joinpath(*moved.parts[1:]) for sibling in siblings]
     candidates += (directory / moved for directory in (*siblings, parent.parent, *uncles))
     for candidate in candidates:
-        needed = candidate / METADATA_FOLDER if folder.is_two_way or folder.is_group_folder else candidate
-        if os.path.lexists(needed):
+        if os.path.lexists(candidate):
             yield candidate.as_posix()
 
 
@@ -98,6 +101,7 @@ def _entries(directory: Path) -> list[Path]:
             directory / entry.name
             for entry in entries
             if is_utf8(entry.name)
+            and not entry.name.startswith(".")  # A folder in the trash of macOS has been deleted.
             and (entry.is_dir(follow_symlinks=False) or entry.is_file(follow_symlinks=False))
         )
     return []

@@ -87,10 +87,7 @@ def _questions(held: HeldPaths, folder: FolderConfig) -> Iterator[Question]:
 
 def _has_deletion(held: HeldPaths) -> bool:
     """Whether an accident has deleted a path, and not merely emptied or reverted it."""
-    changes = (change for live in held for change in live.copy.held.values())
-    return any(
-        change.kind == "deleted" and change.awaits_answer and not change.is_earlier for change in changes
-    )
+    return any(change.is_accidental_deletion for live in held for change in live.copy.held.values())
 
 
 def _earlier_changes_question(held: HeldPaths, paths: list[str], folder: FolderConfig) -> Question:

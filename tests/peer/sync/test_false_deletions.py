@@ -110,6 +110,20 @@ async def test_a_moved_file_stays_in_the_group_while_it_is_being_written(
     assert await published_after_a_change(ana, work) == {"run.1", "note"}
 
 
+async def test_a_new_file_with_the_inode_of_a_deleted_one_is_no_move(
+    devices: Devices, tmp_path: Path
+) -> None:
+    ana, work = await devices.add("ana"), write(tmp_path / "work", FILES)
+    await ana.sync.add(SHARE, work)
+    await until_idle(ana)
+    await ana.stop()
+    (work / "contracts/a").rename(work / "renamed\t").write_text("and edited")
+    write(work, note=None)
+    write(work, {f"new\t{number}": "new" for number in range(20)})  # On ext4, one of them gets the inode.
+    await ana.start()
+    assert await published_after_a_change(ana, work) == FILES.keys() - {"note"}
+
+
 async def test_a_move_to_an_ignored_path_is_a_deletion(devices: Devices, tmp_path: Path) -> None:
     ana, work = await devices.add("ana"), write(tmp_path / "work", FILES)
     await ana.sync.add(SHARE, work, exclude=("/private",))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import shutil
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -12,7 +13,7 @@ from testkit.files import read, write
 from testkit.peers.devices import Device, Devices, fails, fast
 from testkit.trackers.in_memory import unreachable
 from testkit.waiting import HANG_SECONDS
-from trimaran.errors import Exit
+from trimaran.errors import ConflictError, Exit
 from trimaran.reports import SyncFolder, SyncState
 
 SHARE = "boats/work"
@@ -118,3 +119,14 @@ async def test_a_rollout_names_a_file_that_keeps_changing(ana: Device, tmp_path:
     finally:
         writing.cancel()
     assert notes == [f"Changes to {tmp_path}/anas/log are not published."]
+
+
+async def test_a_rollout_names_what_cannot_be_published(ana: Device, tmp_path: Path) -> None:
+    notes: list[str] = []
+    write(tmp_path / "anas", {"a\tb": "saved"})
+    await ana.rollout(SHARE, wait=True, on_note=notes.append)
+    (tmp_path / "anas").rename(tmp_path / "renamed")
+    with suppress(ConflictError):  # This device may have reported the failure already.
+        await ana.rollout(SHARE, wait=True, on_note=notes.append)
+    assert notes[0] == f"Changes to {tmp_path}/anas/a\tb are not published."
+    assert "cannot be published: it was moved or renamed" in notes[1]

@@ -85,6 +85,22 @@ async def test_ordinary_directories_can_be_synced(web_ui: WebUiClient, tmp_path:
         assert await error_code(web_ui, "sync.add", shared="boats", path=path) is None
 
 
+async def test_a_folder_is_followed_only_to_a_safe_place_where_the_user_has_moved_it(
+    ana: Device, web_ui: WebUiClient, home_folder: Path
+) -> None:
+    await ana.sync.add("boats/work", work := write(home_folder / "work", plan="1"))
+    write(home_folder / "private", diary="1")
+
+    async def follow(path: str) -> str | None:
+        return await error_code(web_ui, "sync.move", shared="boats/work", path=path)
+
+    assert await follow("~/elsewhere") == "usage" and work.exists()
+    work.rename(home_folder / "bin")
+    assert [await follow("~/bin"), await follow("~/private")] == [REJECTED, "usage"]
+    (home_folder / "bin").rename(home_folder / "final")
+    assert await follow("~/final") is None
+
+
 async def test_the_sync_of_an_unsafe_directory_cannot_be_widened(
     ana: Device, web_ui: WebUiClient, home_folder: Path
 ) -> None:

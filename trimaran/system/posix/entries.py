@@ -6,10 +6,12 @@ both names. Without hard links it checks and then renames, and can overwrite a f
 
 from __future__ import annotations
 
+import ctypes
 import errno
 import os
 import shutil
 import stat
+import struct
 import sys
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, suppress
@@ -25,6 +27,7 @@ _rename_with_flag: Final = getattr(libc, "renameat2", None) or getattr(libc, "re
 # The flags of renameat2(2) on Linux, and of renameatx_np(2) on macOS.
 _NO_REPLACE: Final = 1 if hasattr(libc, "renameat2") else 4
 _EXCHANGE: Final = 2
+_AT_FDCWD, _NO_FOLLOW, _BIRTH_TIME = -100, 0x100, 0x800  # See statx(2).
 
 # The umask can only be read by setting it, which affects all threads, so it is read once at import. The library does
 # not import this module.
@@ -82,6 +85,16 @@ def path_status(path: str | Path) -> os.stat_result:
 
 def link_status(path: str | Path) -> os.stat_result:
     return os.lstat(path)
+
+
+def birth_time_ns(path: str | Path) -> int | None:
+    status = ctypes.create_string_buffer(256)  # A `struct statx`.
+    if not hasattr(libc, "statx") or libc.statx(
+        _AT_FDCWD, os.fsencode(path), _NO_FOLLOW, _BIRTH_TIME, status
+    ):
+        return None
+    mask, seconds, nanoseconds = map(int, struct.unpack_from("=I76xqI", status))
+    return seconds * 10**9 + nanoseconds if mask & _BIRTH_TIME else None
 
 
 def is_link(path: str | Path) -> bool:

@@ -166,6 +166,10 @@ def link_status(path: str | Path) -> os.stat_result:
         return native.status_of(entry)
 
 
+def birth_time_ns(path: str | Path) -> int | None:
+    return None
+
+
 def is_link(path: str | Path) -> bool:
     try:
         return stat.S_ISLNK(link_status(path).st_mode)
