@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import os
 import shutil
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 import trimaran
-from chaos_tests.folders.campaign import contents
+from peer.paths import METADATA_FOLDER
 from testkit.peers.processes import Peer
 from testkit.trackers.processes import Trackers
 from trimaran.reports import SyncFolder, SyncState
@@ -20,6 +22,18 @@ _PROGRAM: Final = (
     "from peer import settings as s; s.DEFAULT_TIMINGS = s.Timings(settle_seconds=0.2); "
     "from trimaran_cli.cli.main import main; main()",
 )
+
+
+def contents(folder: Path) -> dict[str, bytes]:
+    """Return the files below a folder, with its trash, but without markers and unfinished downloads."""
+    found = {}
+    for inner, folders, names in os.walk(folder):
+        folders[:] = [name for name in folders if not name.endswith(".part")]
+        for name in () if inner.endswith(METADATA_FOLDER) else names:
+            # The file was just moved.
+            with suppress(OSError):
+                found[os.path.relpath(Path(inner, name), folder)] = Path(inner, name).read_bytes()
+    return found
 
 
 class Device:

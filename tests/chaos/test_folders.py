@@ -6,14 +6,18 @@ from pathlib import Path
 
 import pytest
 
-from chaos_tests.folders.campaign import run
+from chaos_tests.folders.campaign import can_run, play
 from chaos_tests.folders.week import Week
 
 pytestmark = pytest.mark.slow
 
 
-def test_real_peers_lose_nothing_and_reach_the_newest_version(tmp_path: Path) -> None:
-    run(tmp_path.resolve(), runs=2, steps=12, derandomize=True)
+def test_seeded_users_break_no_check(tmp_path: Path) -> None:
+    if not can_run():
+        pytest.skip("needs user namespaces")
+    result = play(0, tmp_path.resolve())
+    assert result.has_passed, result.output
+    assert "up-to-date" in result.summary
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,133 @@
+"""Plays one seed of the folder campaign. `campaign.play` starts it as the init process of new namespaces.
+
+It prints each step, and then one line with the result. The exit code is 0 only if all checks have passed.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import random
+import subprocess
+import sys
+import time
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final
+
+from chaos_tests.folders import disks
+from chaos_tests.folders.ledger import Ledger
+from chaos_tests.folders.observer import Observer
+from chaos_tests.folders.product import Product, Rejected
+from chaos_tests.folders.users import EVERYDAY, REPAIRS, THEMES, Action, Users
+from chaos_tests.folders.violation import Violation
+from chaos_tests.folders.workstation import Workstation
+
+BUSY_SECONDS: Final = 1.5  # The users then go on, although a device is still busy.
+LAST_BUSY_SECONDS: Final = 8.0
+
+
+class Run:
+    def __init__(self, seed: int, python: Path, folder: Path) -> None:
+        self._rng = rng = random.Random(seed)
+        self._started_at = time.monotonic()
+        self._themes = rng.sample(sorted(THEMES), rng.choice((2, 2, 3)))
+        self._product = Product(python, folder)
+        modes = ["two-way", "two-way", *rng.choice(([], [], ["two-way"], ["receive-only"]))]
+        if "downloads" in self._themes:
+            modes = [*modes[: rng.choice((1, 1, 2))], ""]
+        self._devices = [
+            Workstation(self._product, name, folder, mode=mode, has_small_disk="small-disks" in self._themes)
+            for name, mode in zip(("ana", "ben", "cho"), modes, strict=False)
+        ]
+        ledger = Ledger()
+        self._users, self.observer = Users(rng, self._devices, ledger), Observer(self._devices, ledger)
+
+    def play(self, rounds: int) -> None:
+        """Let the users take one to three steps in each round, and check after each. Raises `Violation`."""
+        self._set_up()
+        themed = [action for theme in self._themes for action in THEMES[theme]]
+        device = self._devices[0]
+        for _ in range(rounds):
+            for each in self._devices:
+                self._attempt(Users.answer, each)
+            steps = self._rng.choice((1, 1, 2, 3))
+            while steps:
+                if self._rng.random() < 0.3:
+                    device = self._rng.choice(self._devices)
+                actions = themed if self._rng.random() < 0.55 else EVERYDAY
+                steps -= self._attempt(self._rng.choice(actions), device)
+            self._check(BUSY_SECONDS)
+        for device in self._devices:
+            for repair in REPAIRS:
+                while self._attempt(repair, device) and repair is Users.unmount:
+                    pass
+        self._check(BUSY_SECONDS)
+        for device in self._devices:
+            self._attempt(Users.select_everything, device)
+        self._check(LAST_BUSY_SECONDS)
+
+    def print_statuses(self) -> None:
+        for device in self._devices:
+            print(
+                f"{device.name}: {json.dumps({key: value for key, value in device.status.items() if value})}"
+            )
+
+    def _set_up(self) -> None:
+        team = ", ".join(f"{device.name} ({device.mode or 'no synced folder'})" for device in self._devices)
+        self._log(f"themes: {', '.join(self._themes)}; devices: {team}")
+        self._product.start_tracker()
+        for device in self._devices:
+            if "drives" in self._themes and device.mode == "two-way":
+                device.folder_drive = device.new_drive()
+                disks.bind(device.folder_drive, device.folder)
+            self._users.enrol(device.installation)
+        self._users.create_project(self._devices[0])
+        for device in self._devices:
+            if device.mode:
+                self._users.add_folder(device)
+        self._check(LAST_BUSY_SECONDS)
+
+    def _attempt(self, action: Action, device: Workstation) -> bool:
+        """Take a step, and return whether it applied."""
+        try:
+            description = action(self._users, device)
+        except OSError:  # For example, a name is taken, or a move would cross a mount point.
+            return False
+        except Rejected as error:
+            description = f"tries {action.__name__}, which is rejected with {error}"
+        except Violation:
+            self._log(f"{device.name} tries {action.__name__}")
+            raise
+        if description:
+            self._log(f"{device.name} {description}")
+        return bool(description)
+
+    def _check(self, busy_seconds: float) -> None:
+        self.observer.check(busy_seconds)
+        running = [device for device in self._devices if device.status and device.installation.is_running]
+        self._log("  checked: " + ", ".join(f"{each.name} {each.status['sync_state']}" for each in running))
+
+    def _log(self, text: str) -> None:
+        print(f"{time.monotonic() - self._started_at:5.1f} s  {text}", flush=True)
+
+
+def main(arguments: Sequence[str]) -> int:
+    if os.getpid() != 1:
+        raise SystemExit("A run needs its own namespaces. Start it with: make campaign NAME=folders")
+    seed, rounds, python, folder = arguments
+    subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+    os.umask(0o022)
+    run = Run(int(seed), Path(python), Path(folder))
+    try:
+        run.play(int(rounds))
+    except Violation as violation:
+        run.print_statuses()
+        print(" ".join(str(violation).splitlines()))
+        return 1
+    print(", ".join(f"{count} {state}" for state, count in run.observer.states.most_common()))
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1:]))
