@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Final
 
 from chaos_tests.folders import disks
+from chaos_tests.folders.checks import CLAIMING_STATES
 from chaos_tests.folders.ledger import Ledger
 from chaos_tests.folders.observer import Observer
 from chaos_tests.folders.product import Product, Rejected
@@ -41,12 +42,13 @@ class Run:
             for name, mode in zip(("ana", "ben", "cho"), modes, strict=False)
         ]
         ledger = Ledger()
-        self._users, self.observer = Users(rng, self._devices, ledger), Observer(self._devices, ledger)
+        self._users, self._observer = Users(rng, self._devices, ledger), Observer(self._devices, ledger)
 
     def play(self, rounds: int) -> None:
         """Let the users take one to three steps in each round, and check after each. Raises `Violation`."""
         self._set_up()
         themed = [action for theme in self._themes for action in THEMES[theme]]
+        themed_share = self._rng.choice((0.4, 0.6, 0.85))
         device = self._devices[0]
         for _ in range(rounds):
             for each in self._devices:
@@ -55,8 +57,12 @@ class Run:
             while steps:
                 if self._rng.random() < 0.3:
                     device = self._rng.choice(self._devices)
-                actions = themed if self._rng.random() < 0.55 else EVERYDAY
-                steps -= self._attempt(self._rng.choice(actions), device)
+                actions = themed if self._rng.random() < themed_share else EVERYDAY
+                if self._attempt(self._rng.choice(actions), device):
+                    steps -= 1
+                    time.sleep(
+                        self._rng.choice((0, 0, 0.1, 0.25))
+                    )  # This varies what the next step interrupts.
             self._check(BUSY_SECONDS)
         for device in self._devices:
             for repair in REPAIRS:
@@ -64,8 +70,19 @@ class Run:
                     pass
         self._check(BUSY_SECONDS)
         for device in self._devices:
+            self._attempt(Users.answer, device)
             self._attempt(Users.select_everything, device)
         self._check(LAST_BUSY_SECONDS)
+
+    def summary(self) -> str:
+        """Count the states in which the checks have passed, and name the folders that end in another state."""
+        counts = ", ".join(f"{count} {state}" for state, count in self._observer.states.most_common())
+        endings = [
+            f"; {device.name} ends {device.status['sync_state']} ({device.status['reason_code']})"
+            for device in self._devices
+            if device.status and device.status["sync_state"] not in CLAIMING_STATES
+        ]
+        return counts + "".join(endings)
 
     def print_statuses(self) -> None:
         for device in self._devices:
@@ -104,7 +121,7 @@ class Run:
         return bool(description)
 
     def _check(self, busy_seconds: float) -> None:
-        self.observer.check(busy_seconds)
+        self._observer.check(busy_seconds)
         running = [device for device in self._devices if device.status and device.installation.is_running]
         self._log("  checked: " + ", ".join(f"{each.name} {each.status['sync_state']}" for each in running))
 
@@ -113,7 +130,8 @@ class Run:
 
 
 def main(arguments: Sequence[str]) -> int:
-    if os.getpid() != 1:
+    is_in_initial_user_namespace = Path("/proc/self/uid_map").read_text().split()[-1] != "1"
+    if os.getpid() != 1 or is_in_initial_user_namespace:
         raise SystemExit("A run needs its own namespaces. Start it with: make campaign NAME=folders")
     seed, rounds, python, folder = arguments
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
@@ -125,7 +143,7 @@ def main(arguments: Sequence[str]) -> int:
         run.print_statuses()
         print(" ".join(str(violation).splitlines()))
         return 1
-    print(", ".join(f"{count} {state}" for state, count in run.observer.states.most_common()))
+    print(run.summary())
     return 0
 
 

@@ -266,6 +266,12 @@ class Users:
         device.filler.unlink()
         return "frees the disk"
 
+    def limit_watches(self, device: Workstation) -> str:
+        """Set the number of inotify watches that the daemons have together, in the run's own user namespace."""
+        watches = self._rng.choice((0, 8, 16, 10_000))
+        Path("/proc/sys/user/max_inotify_watches").write_text(str(watches))
+        return f"limits all devices to {watches} inotify watches"
+
     def rename_folder(self, device: Workstation) -> str:
         """Rename the synced folder or its parent, without telling the product."""
         with self._changing(device):
@@ -337,10 +343,21 @@ class Users:
         return f"switches to the installation {device.installation.name}"
 
     def download(self, device: Workstation) -> str:
-        if not all(each.installation.is_running for each in self._devices):
-            return ""
+        """Run `get`. Without a synced folder, the daemon may then exit, as one that started on demand does."""
+        self.start(device)
         device.installation.run("get", SHARE, "--output", str(device.downloads), "--replace")
-        return "downloads the share"
+        if device.mode or self._rng.random() < 0.3:
+            return "downloads the share"
+        device.installation.stop(signal.SIGTERM)
+        return "downloads the share, and stops the daemon"
+
+    def move_folder(self, device: Workstation) -> str:
+        if not _syncs(device):
+            return ""
+        target = device.folder.with_name(f"{device.folder.name}+")
+        device.installation.run("sync", "move", SHARE, str(target))
+        device.folder, device.status["folder"] = target, str(target)
+        return f"runs sync move to {target.name}"
 
     def follow_folder(self, device: Workstation) -> str:
         if not _syncs(device) or device.status["folder"] == str(device.folder):
@@ -387,6 +404,19 @@ class Users:
         if device.status["include"]:
             device.installation.run("sync", "add", SHARE, "--reset", "include", "--yes")
         return "selects everything"
+
+    def pause(self, device: Workstation) -> str:
+        if not _syncs(device):
+            return ""
+        device.installation.run("sync", "pause", SHARE)
+        device.status["sync_state"] = "paused"
+        return "pauses"
+
+    def resume(self, device: Workstation) -> str:
+        if not _syncs(device) or device.status["sync_state"] != "paused":
+            return ""
+        device.installation.run("sync", "resume", SHARE)
+        return "resumes"
 
     def answer(self, device: Workstation) -> str:
         if not _syncs(device) or not device.status["questions"]:
@@ -454,11 +484,11 @@ EVERYDAY: Final[tuple[Action, ...]] = (
 THEMES: Final[dict[str, tuple[Action, ...]]] = {
     "links": (Users.link, Users.link, Users.unlink, Users.unlink, Users.link_packages),
     "mounts": (Users.mount, Users.unmount),
-    "drives": (Users.unplug_drive, Users.plug_in_drive),
+    "drives": (Users.unplug_drive, Users.plug_in_drive, Users.plug_in_drive),
     "permissions": (Users.restrict, Users.bring_unreadable_directory, Users.permit),
     "names": (Users.create_odd_name, Users.move_to_odd_name),
     "small-disks": (Users.create_large_file, Users.fill_disk, Users.free_disk),
-    "moved-folders": (Users.rename_folder, Users.follow_folder),
+    "moved-folders": (Users.rename_folder, Users.follow_folder, Users.follow_folder, Users.move_folder),
     "selections": (
         Users.deselect,
         Users.save_in_deselected_place,
@@ -467,7 +497,8 @@ THEMES: Final[dict[str, tuple[Action, ...]]] = {
     ),
     "downloads": (Users.download, Users.delete_download, Users.deselect),
     "installations": (Users.switch_installation,),
-    "outages": (Users.stop, Users.start),
+    "outages": (Users.stop, Users.start, Users.pause, Users.resume),
+    "watch-limit": (Users.limit_watches, Users.create_directory),
     "accidents": (Users.delete_everything, Users.create_directory),
 }
 # At the end of a run, each of these is repeated until it no longer applies.
@@ -478,4 +509,5 @@ REPAIRS: Final[tuple[Action, ...]] = (
     Users.free_disk,
     Users.start,
     Users.follow_folder,
+    Users.resume,
 )
