@@ -36,6 +36,8 @@ REQUESTS = {
     "lists request": m.ListsBody(files=[0, 3]),
     "piece request": m.PieceBody(ranges=[(0, 11)], compress=False),
     "next request": m.NextBody(want=b"\xc0", in_part=b"\x40"),
+    "verify request": m.VerifyBody(files=[(bytes(range(32)), 11)], offset=5),
+    "verify response": m.Verified(intact=[True, False], offset=5),
 }
 
 
@@ -91,6 +93,8 @@ def test_the_golden_peer_messages_are_decoded(golden: Path) -> None:
     assert m.have_mask(m.decode(samples["have as indices"]), PIECES) == FEW_PIECES
     assert m.have_mask(m.decode(samples["have as a bitmap"]), PIECES) == MANY_PIECES
     for name, body in REQUESTS.items():
+        if name.startswith("verify") and golden.name in ("1.0.0", "1.1.0", "1.2.0"):
+            continue
         assert msgspec.msgpack.decode(samples[name], type=type(body)) == body
 
     assert _lists_decoder.decode(samples["lists response"]) == [b"", chunks_of(LARGE_FILE).encoded]
