@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections import Counter, defaultdict
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from pathlib import Path
 from typing import Any, Final
 
@@ -17,7 +17,6 @@ from chaos_tests.folders.workstation import SHARE, Workstation
 
 POLL_SECONDS: Final = 0.4
 PATIENCE_SECONDS: Final = 10.0  # A problem that lasts this long is a violation.
-BUSY_STATES: Final = ("syncing", "waiting", "offline")
 
 
 class Observer:
@@ -29,9 +28,9 @@ class Observer:
         self._statuses: dict[str, list[dict[str, Any]]] = defaultdict(list)
         self.states: Counter[str] = Counter()  # The states in which the checks have passed.
 
-    def check(self, busy_seconds: float) -> None:
-        """Return once all checks pass, and no device is busy or `busy_seconds` are over. Raises `Violation`."""
-        deadline = time.monotonic() + busy_seconds
+    def check(self, goals: Container[str], wait_seconds: float) -> None:
+        """Return once all checks pass. Wait up to `wait_seconds` for the states in `goals`. Raises `Violation`."""
+        deadline = time.monotonic() + wait_seconds
         since: dict[tuple[str, str], float] = {}
         while True:
             time.sleep(POLL_SECONDS)
@@ -42,7 +41,7 @@ class Observer:
                 name = lasting[0][0]
                 details = [detail for check, detail in lasting if check == name]
                 raise Violation(name, details[0] + (f" (and {len(details) - 1} more)" if details[1:] else ""))
-            is_busy = any(view.status["sync_state"] in BUSY_STATES for view in seen.devices)
+            is_busy = any(view.status["sync_state"] not in goals for view in seen.devices)
             if not problems and (not is_busy or now > deadline):
                 break
         for view in seen.devices:

@@ -24,8 +24,9 @@ from chaos_tests.folders.users import EVERYDAY, REPAIRS, THEMES, Action, Users
 from chaos_tests.folders.violation import Violation
 from chaos_tests.folders.workstation import Workstation
 
-BUSY_SECONDS: Final = 1.5  # The users then go on, although a device is still busy.
-LAST_BUSY_SECONDS: Final = 8.0
+RESTING_STATES: Final = (*CLAIMING_STATES, "paused", "needs-answer", "blocked", "skipped")
+ROUND_WAIT_SECONDS: Final = 1.5  # The users then go on, although a device is still busy.
+CONVERGE_SECONDS: Final = 8.0  # The wait at the start and at the end, when nothing hinders sync.
 
 
 class Run:
@@ -63,16 +64,16 @@ class Run:
                     time.sleep(
                         self._rng.choice((0, 0, 0.1, 0.25))
                     )  # This varies what the next step interrupts.
-            self._check(BUSY_SECONDS)
+            self._check(RESTING_STATES, ROUND_WAIT_SECONDS)
         for device in self._devices:
             for repair in REPAIRS:
                 while self._attempt(repair, device) and repair is Users.unmount:
                     pass
-        self._check(BUSY_SECONDS)
+        self._check(RESTING_STATES, ROUND_WAIT_SECONDS)
         for device in self._devices:
             self._attempt(Users.answer, device)
             self._attempt(Users.select_everything, device)
-        self._check(LAST_BUSY_SECONDS)
+        self._check(CLAIMING_STATES, CONVERGE_SECONDS)
 
     def summary(self) -> str:
         """Count the states in which the checks have passed, and name the folders that end in another state."""
@@ -103,7 +104,7 @@ class Run:
         for device in self._devices:
             if device.mode:
                 self._users.add_folder(device)
-        self._check(LAST_BUSY_SECONDS)
+        self._check(CLAIMING_STATES, CONVERGE_SECONDS)
 
     def _attempt(self, action: Action, device: Workstation) -> bool:
         """Take a step, and return whether it applied."""
@@ -120,8 +121,8 @@ class Run:
             self._log(f"{device.name} {description}")
         return bool(description)
 
-    def _check(self, busy_seconds: float) -> None:
-        self._observer.check(busy_seconds)
+    def _check(self, goals: Sequence[str], wait_seconds: float) -> None:
+        self._observer.check(goals, wait_seconds)
         running = [device for device in self._devices if device.status and device.installation.is_running]
         self._log("  checked: " + ", ".join(f"{each.name} {each.status['sync_state']}" for each in running))
 

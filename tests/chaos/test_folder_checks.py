@@ -103,12 +103,12 @@ def test_only_a_lasting_problem_is_a_violation(monkeypatch: pytest.MonkeyPatch) 
     monkeypatch.setattr(observer, "POLL_SECONDS", 0.01)
     problems = [[], ["wrong"], ["wrong"]]
     monkeypatch.setitem(CHECKS, "planted", lambda _: iter(problems.pop()))
-    observer.Observer([], Ledger()).check(busy_seconds=0)
+    observer.Observer([], Ledger()).check(goals=(), wait_seconds=0)
     assert not problems
     monkeypatch.setattr(observer, "PATIENCE_SECONDS", 0.05)
     monkeypatch.setitem(CHECKS, "planted", lambda _: iter(["wrong"]))
     with pytest.raises(Violation, match="planted: wrong"):
-        observer.Observer([], Ledger()).check(busy_seconds=0)
+        observer.Observer([], Ledger()).check(goals=(), wait_seconds=0)
 
 
 class Shell(Product):
