@@ -20,6 +20,7 @@ from urllib.parse import urlsplit
 from chaos_tests.folders.violation import Violation
 
 ANSWER_SECONDS: Final = 30.0
+GET_SECONDS: Final = 4.0
 ANSWERS: Final = "answers"  # The name of the check.
 _TRACKER: Final = "127.0.0.1:7000"  # Each run has its own network namespace.
 
@@ -119,6 +120,9 @@ class Product:
         """Run a command, and return the last document that it prints. Raises `Rejected` or `Violation`."""
         process = self.spawn(words, environment)
         command = f"{environment.get('TRIMARAN_MACHINE', 'operator')}: `trimaran {' '.join(words)}`"
+        # By design, `get` waits until a device with the content is online. It must then answer an interruption.
+        if words[0] == "get" and process.wait(GET_SECONDS) is None:
+            os.kill(process.pid, signal.SIGTERM)
         exit_code = process.wait(ANSWER_SECONDS)
         if exit_code is None:
             raise Violation(ANSWERS, f"{command} did not end within {ANSWER_SECONDS:.0f} s")

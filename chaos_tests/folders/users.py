@@ -344,6 +344,8 @@ class Users:
 
     def download(self, device: Workstation) -> str:
         """Run `get`. Without a synced folder, the daemon may then exit, as one that started on demand does."""
+        if device.mode and self._rng.random() < 0.85:  # Few people download what they already sync.
+            return ""
         self.start(device)
         device.installation.run("get", SHARE, "--output", str(device.downloads), "--replace")
         if device.mode or self._rng.random() < 0.3:
@@ -495,7 +497,7 @@ THEMES: Final[dict[str, tuple[Action, ...]]] = {
         Users.include_only,
         Users.select_everything,
     ),
-    "downloads": (Users.download, Users.delete_download, Users.deselect),
+    "downloads": (Users.download, Users.delete_download, Users.delete_download, Users.deselect),
     "installations": (Users.switch_installation,),
     "outages": (Users.stop, Users.start, Users.pause, Users.resume),
     "watch-limit": (Users.limit_watches, Users.create_directory),
