@@ -47,6 +47,7 @@ class Content(NamedTuple):
 
     path: str  # As the user knows it.
     size_bytes: int
+    original: tuple[int, int] | None = None  # The inode and modification time of a file that would be erased.
 
 
 @dataclass
@@ -204,7 +205,8 @@ async def _confirm(
                 message=f"{device} is verifying its copy",
             )
         )
-        verified = await verify(VerifyBody(batch, offset))
+        originals = frozenset(filter(None, (left.files[file_hash].original for file_hash, _ in batch)))
+        verified = await verify(VerifyBody(batch, offset, originals))
         for (file_hash, size_bytes), is_intact in zip(batch, verified.intact, strict=False):
             done_bytes += size_bytes
             if is_intact:

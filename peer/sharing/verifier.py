@@ -13,12 +13,12 @@ from __future__ import annotations
 
 import errno
 import time
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Container, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import Final
 
 from peer.home.records import GroupKey
-from peer.storage.index import ContentLocation
+from peer.storage.index import ContentLocation, Signature
 from peer.storage.store import NO_RESOURCES, LastTree, Store, has_chunk
 from peer.swarm.messages import FileRef, Verified, VerifyBody
 from trimaran.chunks import ChunkListError
@@ -62,7 +62,8 @@ class Verifier:
             for file in asked.files:
                 file_hash, size_bytes = file
                 start = 0 if intact else asked.offset
-                end = self._verify_file(group, file, places.get(file_hash, ()), start, deadline, folders)
+                copies = places.get(file_hash, ())
+                end = self._verify_file(group, file, copies, asked.originals, start, deadline, folders)
                 if end is not None and end < size_bytes:
                     return Verified(intact, end)
                 intact.append(end is not None)
@@ -75,6 +76,7 @@ class Verifier:
         group: GroupKey,
         file: FileRef,
         places: Sequence[ContentLocation],
+        originals: Container[tuple[int, int]],
         start: int,
         deadline: float,
         folders: LastTree,
@@ -91,7 +93,10 @@ class Verifier:
         for place in places:
             try:
                 with self._store.open(place, folders) as descriptor:
-                    if file_status(descriptor).st_size != size_bytes:
+                    found = Signature.from_stat(file_status(descriptor))
+                    if (found.inode, found.mtime_ns) in originals:
+                        continue  # This is the caller's own file, and not a copy.
+                    if found.size_bytes != size_bytes:
                         raise OSError(errno.EIO, "its size has changed")
                     if not start:
                         drop_cache(descriptor)

@@ -186,11 +186,13 @@ FileRef: TypeAlias = tuple[Annotated[bytes, Meta(min_length=32, max_length=32)],
 class VerifyBody(Struct, frozen=True):
     """The body of `POST .../verify`, which asks whether the peer's disk has these files of the swarm's group.
 
-    `offset` continues the first file where the previous response has stopped.
+    `offset` continues the first file where the previous response has stopped. `originals` has the inode and the
+    modification time in nanoseconds of the caller's own files, which two devices on one network disk would both find.
     """
 
     files: Annotated[list[FileRef], Meta(min_length=1, max_length=VERIFIED_FILES_MAX)]
     offset: _Count = 0
+    originals: Annotated[frozenset[tuple[int, int]], Meta(max_length=VERIFIED_FILES_MAX)] = frozenset()
 
 
 class Verified(Struct, frozen=True):

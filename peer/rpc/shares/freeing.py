@@ -20,7 +20,7 @@ from peer.sharing.copy_check import Content, Discard
 from peer.storage.index import ContentScope, is_file
 from peer.storage.plan import Selector
 from peer.sync.state.live_copy import LiveCopy
-from trimaran.errors import TrimaranError, usage_error
+from trimaran.errors import ConflictError, TrimaranError, usage_error
 from trimaran.reports import OnProgress
 from trimaran.values import exact_pattern
 
@@ -92,12 +92,20 @@ async def _files_to_confirm(
         return entry is None or entry.file_hash != content
 
     def find() -> dict[bytes, Content]:
-        return {
-            row.content: Content(path, row.signature.size_bytes)
-            for path, row in engine.store.index.iter_rows(copy)
-            if row.is_file and row.content not in confirmed and selector.selects(path)
-            if row.scope is ContentScope.GROUP and not is_replaced(path, row.content)
-        }
+        files = {}
+        for path, row in engine.store.index.iter_rows(copy):
+            is_new = row.is_file and row.content not in confirmed and selector.selects(path)
+            if not is_new or is_replaced(path, row.content):
+                continue
+            if row.scope is not ContentScope.GROUP:  # No other device may learn its hash.
+                raise ConflictError(
+                    f"This device may have the last copy of {path}, which it does not share. Nothing was changed.",
+                    code="last-copy",
+                    hint="Try again when the folder is up to date.",
+                )
+            signature = row.signature
+            files[row.content] = Content(path, signature.size_bytes, (signature.inode, signature.mtime_ns))
+        return files
 
     version = copy.base.version if copy.base else None
     return Discard(copy.group, live.name, await asyncio.to_thread(find), version)
@@ -108,7 +116,7 @@ async def _delete_files(
 ) -> None:
     """Move the selected files that have no local changes to the trash, and delete those that are `confirmed`.
 
-    The group has replaced the others, or does not have them. They stay in the trash, where an update would have put them.
+    The others were replaced in the group. They stay in the trash, where an update would have put them.
     """
     copy = live.copy
     trashed = await engine.sync.deselection.trash_unchanged(live, folder, selector, "deselected them")

@@ -173,6 +173,13 @@ def _require_up_to_date(report: SyncFolder) -> None:
             details=details,
             hint=f"To see the answers: {command_line('sync list')}",
         )
+    if state is SyncState.UP_TO_DATE and _unpublished(report):
+        raise ConflictError(
+            f"{target} has changes in paths that this device leaves out.",
+            code="partial",
+            details=details,
+            hint="Select those paths again, or move the files out of the folder.",
+        )
     if state is not SyncState.UP_TO_DATE or details:
         code = report.reason_code or "partial"
         raise TrimaranError(

@@ -134,8 +134,8 @@ class Folders:
         if folder.receives:
             reject_group_folder(folder.group.name, path if folder.is_group_folder else path.parent)
             await asyncio.to_thread(reject_homes, self._store.home.folder, path / METADATA_FOLDER)
-            if (folder.group, folder.path) not in self._copies.folders and moved_from is None:
-                await asyncio.to_thread(installations.reject_claimed, folder.path, self._store.home.folder)
+        if (folder.group, folder.path) not in self._copies.folders and moved_from is None:
+            await asyncio.to_thread(installations.reject_claimed, folder, self._store.home.folder)
         if (
             folder.check
             and folder.is_single_share
@@ -458,9 +458,9 @@ class Folders:
 
     async def has_moved(self, folder: FolderConfig, path: str) -> bool:
         """Whether a synced folder is gone, and its files are at `path`."""
-        if await asyncio.to_thread(os.path.lexists, folder.path):
-            return False
         members = [live.copy for live in self._copies.in_folder(folder)]
+        if not await asyncio.to_thread(relocation.has_left, members, folder):
+            return False
         return await asyncio.to_thread(relocation.is_same_folder, self._store.index, members, folder, path)
 
     async def move(self, folder: FolderConfig, moved: FolderConfig) -> FolderConfig:
@@ -560,10 +560,11 @@ class Folders:
 
     async def _move_directory(self, folder: FolderConfig, path: str) -> None:
         """Rename a folder, unless its files are at `path` already."""
-        exists = await asyncio.to_thread(os.path.lexists, folder.path)
+        members = [live.copy for live in self._copies.in_folder(folder)]
+        exists = not await asyncio.to_thread(relocation.has_left, members, folder)
         if not await asyncio.to_thread(folder_settings.has_content, path):
             # A share that has not arrived yet has nothing to rename.
-            if exists or any(live.copy.base for live in self._copies.in_folder(folder)):
+            if exists or any(copy.base for copy in members):
                 await asyncio.to_thread(_rename_directory, folder, path)
         elif exists:
             # The user is about to delete the original, so the copy must lack nothing.

@@ -15,18 +15,20 @@ import time
 from collections import Counter
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
+from typing import Final
 
 from msgspec.structs import replace
 
 from peer.home.records import FolderConfig, HeldChange, LossyVersion, PublishedLoss, Tally, WorkingCopy
 from peer.manifest import Entry, Manifest
-from peer.paths import parent_of, path_in_share, with_ancestors
+from peer.paths import covering_path, outermost_paths, parent_of, path_in_share, with_ancestors
 from peer.sharing.offers import Offers
 from peer.storage.index import Row, RowChanges
 from peer.storage.store import Store
 from peer.sync.planning.deletions import recent_successors
 from peer.sync.planning.losses import (
     MASS_DELETION_BYTES_MIN,
+    MASS_DELETION_FILES_MIN,
     is_mass_loss,
     is_mass_revert,
     net_loss,
@@ -42,6 +44,8 @@ from peer.sync.scan.scanner import Scanner
 from peer.sync.state import transitions
 from peer.sync.state.copies import WorkingCopies
 from peer.sync.state.live_copy import LiveCopy
+
+REPLACEMENT_SECONDS_MAX: Final = 600.0  # After this, only the user ends a question.
 
 
 @dataclass(eq=False)
@@ -61,6 +65,14 @@ class LossGuard:
             losses, tally = await self._measure(live, folder, changes)
         held: dict[str, HeldChange] = {}
         is_asking = any(map(_is_unanswered_loss, live.copy.held.values()))
+        if is_asking and not losses and (replaced := _replaced_deletions(live, changes)):
+            async with live.lock:
+                live.apply(transitions.confirm_changes, replaced)
+                live.apply(transitions.accept_published_losses)
+                live.apply(transitions.end_accident)
+                live.local.unreported.update(replaced)
+            self._scanner.schedule(live, ())
+            is_asking = False
         # While a question is open, even a batch without losses may have returning files that belong to the accident.
         if tally and (losses or is_asking) and await self._is_accident(live, folder, tally, replaced_bytes):
             manifest_ids = self._earlier_manifests(live, folder)
@@ -71,6 +83,7 @@ class LossGuard:
             async with live.lock:
                 live.apply(transitions.hold_changes, held, published)
                 live.local.unreported.update(held)
+                live.local.asked_at = time.monotonic()
             await self._copies.save_if_possible(live)
             self._scanner.schedule(live, ())
         return {path: row for path, row in changes.items() if path not in held and not live.copy.holds(path)}
@@ -232,6 +245,27 @@ def _unsettled_new_files(live: LiveCopy) -> dict[str, int]:
     local = live.local
     paths = (local.changed_files.keys() & local.disk.busy) - local.observation.modified.keys()
     return {path: signature.size_bytes for path, signature in local.changed_files.items() if path in paths}
+
+
+def _replaced_deletions(live: LiveCopy, changes: RowChanges) -> list[str]:
+    """Return the paths of a recent question about a few large files, if new files beside them have replaced them since.
+
+    A program may delete its checkpoint some time before it writes the next one.
+    """
+    found, held = live.local.observation, live.copy.held
+    asked = {path: change for path, change in held.items() if _is_unanswered_loss(change)}
+    sizes = [found.modified[path].signature.size_bytes for path in asked if path in found.modified]
+    is_recent = time.monotonic() - live.local.asked_at < REPLACEMENT_SECONDS_MAX
+    is_deletion = all(change.kind == "deleted" for change in asked.values())
+    if not (is_recent and is_deletion and len(sizes) < MASS_DELETION_FILES_MIN and any(sizes)):
+        return []
+    directories = set(map(parent_of, outermost_paths(asked)))
+    new_bytes = sum(
+        row.signature.size_bytes
+        for path, row in changes.items()
+        if row and path not in found.modified and covering_path(path, directories)
+    )
+    return list(asked) if 2 * new_bytes >= max(sum(sizes), MASS_DELETION_BYTES_MIN) else []
 
 
 def _awaits_new_files(live: LiveCopy, folder: FolderConfig, losses: Iterable[str]) -> bool:

@@ -29,7 +29,7 @@ from peer.paths import (
 )
 from peer.patterns import Patterns
 from peer.storage import sqlite_files
-from peer.storage.index import Row
+from peer.storage.index import ContentScope, Row
 from peer.storage.plan import Plan, Policy, Selector, has_same_content
 from peer.storage.secret_files import ENCRYPTED_SUFFIX, secret_folder_markers
 from peer.storage.store import Store
@@ -51,7 +51,6 @@ SHARE_ISSUES_BYTES_MIN: Final = 4 << 10
 _ISSUE_OVERHEAD_BYTES: Final = 100  # The `PathIssue` object and its dictionary entry.
 _NAME_CLASH: Final = PathIssue("name-clash", "this disk cannot tell its name from another one")
 _READ_ONLY: Final = PathIssue("unwritable", "its directory is read-only")
-_MOVE_WAITS: Final = PathIssue("unwritable", "it was moved to a directory that is read-only here")
 _SIDE_FILE: Final = PathIssue("side-file", "SQLite would take it for a part of a local database; rename it")
 _EXPOSING_LINK: Final = PathIssue(
     "unsafe-link",
@@ -205,10 +204,7 @@ def _database_issues(job: UpdateJob, plan: Plan) -> dict[str, PathIssue]:
 
 
 def _read_only_paths(job: UpdateJob, plan: Plan) -> dict[str, PathIssue]:
-    """Return the paths that a merge cannot create, so that their files are not downloaded in vain.
-
-    The result includes the sources of moves to those paths, which would otherwise go to the trash.
-    """
+    """Return the paths that a merge cannot create, so that their files are not downloaded in vain."""
 
     @cache
     def is_read_only(directory: str) -> bool:
@@ -216,14 +212,41 @@ def _read_only_paths(job: UpdateJob, plan: Plan) -> dict[str, PathIssue]:
         return not os.access(path, os.W_OK) and os.path.isdir(path)  # noqa: PTH112 - raises no PermissionError
 
     puts = plan.puts if job.policy is Policy.MERGE else ()
-    issues = {step.path: _READ_ONLY for step in puts if is_read_only(parent_of(step.path))}
-    if not issues:
+    return {step.path: _READ_ONLY for step in puts if is_read_only(parent_of(step.path))}
+
+
+def sources_of_skipped_moves(
+    job: UpdateJob, plan: Plan, selected: Tree, rows: Mapping[str, Row], skipped: Mapping[str, PathIssue]
+) -> dict[str, PathIssue]:
+    """Return the paths that a merge would drop although they have only moved, to a path that is `skipped`.
+
+    Each has the code of that path, so that it is retried and listed in the same way.
+    """
+    if job.policy is not Policy.MERGE or not skipped or not plan.drops:
         return {}
-    waiting = {item.content for path, item in plan.new_files.items() if covering_path(path, issues)}
-    sources = set(
-        with_ancestors(step.path for step in plan.drops if step.old and step.old.content in waiting)
-    )
-    return issues | {step.path: _MOVE_WAITS for step in plan.drops if step.path in sources}
+    waits = {
+        path: PathIssue(
+            issue.code,
+            f"it stays here, because the group has moved it to {path_in_share(path)}, which is skipped",
+        )
+        for path, issue in skipped.items()
+    }
+    targets = {
+        item.content: waits[cause]
+        for path, item in selected.items()
+        if item.size_bytes and (cause := covering_path(path, skipped))
+        if not has_same_content(rows.get(path), item)
+    }
+    # A source keeps waiting for its target even if that has been edited since.
+    still_waiting = set(waits.values())
+    earlier = {path: issue for path, issue in job.copy.issues.items() if issue in still_waiting}
+    sources: dict[str, PathIssue] = {}
+    for step in plan.drops:
+        if step.old is None or step.path not in rows or rows[step.path].scope is not ContentScope.GROUP:
+            continue
+        if issue := earlier.get(step.path) or targets.get(step.old.content):
+            sources |= dict.fromkeys(with_ancestors([step.path]), issue)
+    return {step.path: sources[step.path] for step in plan.drops if step.path in sources}
 
 
 def _issues_bytes(issues: Mapping[str, PathIssue]) -> int:

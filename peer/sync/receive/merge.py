@@ -112,7 +112,7 @@ class Merger:
             raise errors.folder_missing(copy)  # A merge must not bring back what the user has deleted.
         if any(_has_false_size(item, rows.get(path)) for path, item in wanted.items()):
             raise bad_manifest(job.version, ManifestError("it lists a known file with the wrong size"))
-        plan = self._guarded_plan(job, wanted, rows, unstorable, on_read)
+        plan = self._guarded_plan(job, selected, wanted, rows, unstorable, on_read)
         plan.issues |= unstorable
         check_permission(job, manifest, plan, wanted, rows)
         # `get` warns if an update adds unsafe paths to a directory that the user may already trust.
@@ -144,6 +144,7 @@ class Merger:
     def _guarded_plan(
         self,
         job: UpdateJob,
+        selected: Tree,
         wanted: Tree,
         rows: dict[str, Row],
         unstorable: dict[str, PathIssue],
@@ -151,7 +152,7 @@ class Merger:
     ) -> Plan:
         """Follow moves, and make a plan without the paths that the guards reject.
 
-        Following moves renames files and commits their rows, and changes `rows` in place to match.
+        `wanted` is `selected` without the `unstorable` paths. Following moves renames files and commits their rows, and changes `rows` in place to match.
 
         Some guards need a plan to examine, so a second plan is made if they reject anything.
         """
@@ -179,8 +180,13 @@ class Merger:
             plan = plan_with(blocked=blocked)
             obstacles = guards.unwritable_paths(job, plan)
             private = guards.blocked_private_paths(store, job, plan)
-            if protected := private | guards.capturing_links(store, job, plan) | obstacles:
-                plan = plan_with(blocked=blocked | protected)
+            protected = private | guards.capturing_links(store, job, plan) | obstacles
+            skipped = plan.issues | unstorable | protected
+            sources = guards.sources_of_skipped_moves(job, plan, selected, rows, skipped)
+            if protected or sources:
+                changed_here = [path for path in plan.deleted_rows if covering_path(path, sources)]
+                plan = plan_with(blocked=blocked | protected | sources)
+                plan.deleted_rows += changed_here  # What the user has deleted or edited waits for no move.
                 # The plan does not report a local change that it cannot revert.
                 plan.issues |= obstacles
         if awaiting_move:

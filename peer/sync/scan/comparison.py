@@ -36,7 +36,7 @@ from peer.storage.index import ContentScope, FileStatus, Index, Row, Signature
 from peer.storage.plan import FOLDER_ROW, Selector
 from peer.storage.store import NO_RESOURCES, Store, open_in_copy
 from peer.storage.threads import OnRead
-from peer.storage.tree_walk import UNCHANGED_FILE, Scan, ScannedFile, scan
+from peer.storage.tree_walk import MOUNT_POINT, UNCHANGED_FILE, Scan, ScannedFile, scan
 from peer.storage.untracked import untracked
 from peer.storage.updates.file_modes import stores_executable_bit
 from peer.sync.planning.consent import EARLIER_CHANGE
@@ -281,9 +281,15 @@ class Comparison:
         for path, issue in scanned.issues.items():
             is_unchanged = path in rows and rows[path].is_file and path not in found.modified
             is_unchanged &= issue != sqlite_files.IN_USE
-            if not is_unchanged and selector.selects(path) and selector.selects(path, is_folder=True):
+            if is_unchanged:
+                continue
+            if selector.selects(path) and selector.selects(path, is_folder=True):
                 found.issues[path] = issue
-        found.ignored = scanned.ignored
+            elif issue == MOUNT_POINT:
+                found.ignored[path] = PathIssue("ignored", issue.message)
+            else:
+                found.unselected[path] = None
+        found.ignored |= scanned.ignored
         if None in found.changes.values():
             hold_sources(Path(copy.path), rows, found, self.earlier.outside(self.only))
 

@@ -77,7 +77,7 @@ def changed_files_in(
 
     exact = {exact_pattern(path_in_share(path)) for path in deselected}  # Thousands of them are not matched.
     others = [pattern for pattern in options.exclude if pattern not in exact and not deselects(pattern)]
-    inside = scan(root, replace(options, exclude=others), subtrees)
+    inside = scan(root, replace(options, exclude=others, defers_key_search=True), subtrees)
     own_rows = {path: rows[path] for path in inside.files if path in rows}
     for path, change in differences_from_rows(inside, own_rows).items():
         if isinstance(change, ScannedFile):

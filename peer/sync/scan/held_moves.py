@@ -96,13 +96,16 @@ def _locations(parent: Path, paths: Collection[str]) -> Iterator[tuple[str, str]
 
 def _entries(parent: Path, path: str) -> Iterator[tuple[str, os.stat_result]]:
     """Yield the entries at and below a path."""
+    # The entries of a directory that can be listed, but not entered, cannot be examined.
+    if "/" in path and _is_closed(parent / parent_of(path)) and os.path.lexists(parent / parent_of(path)):
+        path = parent_of(path)
     pending = [path]
     while pending:
         path = pending.pop()
         with suppress(OSError):
             status = link_status(parent / path)
             yield path, status
-            if stat.S_ISDIR(status.st_mode):
+            if stat.S_ISDIR(status.st_mode) and not _is_closed(parent / path):
                 pending += (f"{path}/{name}" for name in list_folder(parent / path))
 
 

@@ -1,4 +1,4 @@
-"""Keeps two installations from syncing one two-way directory, as on a drive that is carried between devices.
+"""Keeps two installations from syncing one directory if either is two-way, as on a drive that is carried between devices.
 
 Each would take the other's downloads for its user's edits. A *claim* in the metadata directory lets `sync add` refuse
 the second one. If that gets in anyway, its marker is the newest, and the first one stops. All functions block.
@@ -13,7 +13,7 @@ from typing import Final
 import msgspec
 
 from cluster.api.device import device_name, machine_id
-from peer.home.records import WorkingCopy
+from peer.home.records import FolderConfig, WorkingCopy
 from peer.paths import METADATA_FOLDER
 from trimaran.errors import ConflictError
 from trimaran.system.durable_files import write_durably
@@ -27,13 +27,16 @@ class _Claim(msgspec.Struct, frozen=True):
     installation: str
     inode: int  # Of the metadata directory. It tells the claimed directory from a copy.
     device: str
+    is_two_way: bool
 
 
-def claim(directory: str, home: Path) -> None:
+def claim(folder: FolderConfig, home: Path) -> None:
     """Record that this installation syncs a directory. Raises `OSError`."""
-    file = Path(directory, METADATA_FOLDER, _CLAIM_FILE)
-    own = _Claim(_installation(home), path_status(file.parent).st_ino, device_name())
-    if _read(file) != own:
+    file = Path(folder.path, METADATA_FOLDER, _CLAIM_FILE)
+    own = _Claim(_installation(home), path_status(file.parent).st_ino, device_name(), folder.is_two_way)
+    # Receive-only installations may share a directory, and must not keep replacing each other's claims.
+    found = _read(file)
+    if found != own and (found is None or own.is_two_way or found.installation == own.installation):
         write_durably(file, msgspec.json.encode(own))
 
 
@@ -44,16 +47,18 @@ def release(directory: str, home: Path) -> None:
             file.unlink()
 
 
-def reject_claimed(directory: str, home: Path) -> None:
-    """Raise `ConflictError` if another installation syncs this very directory."""
-    file = Path(directory, METADATA_FOLDER, _CLAIM_FILE)
-    found = _read(file)
-    if found and found.installation != _installation(home) and found.inode == path_status(file.parent).st_ino:
-        raise ConflictError(
-            f"Another installation, on {found.device!r}, syncs {directory}. Nothing was changed.",
-            code="already-synced",
-            hint=f"Run `sync remove` there, or choose another folder. If it no longer exists, delete {file}.",
-        )
+def reject_claimed(folder: FolderConfig, home: Path) -> None:
+    """Raise `ConflictError` if another installation syncs this very directory or a parent, and either is two-way."""
+    for directory in (Path(folder.path), *Path(folder.path).parents):
+        file = directory / METADATA_FOLDER / _CLAIM_FILE
+        if (found := _read(file)) is None or found.installation == _installation(home):
+            continue
+        if (found.is_two_way or folder.is_two_way) and found.inode == path_status(file.parent).st_ino:
+            raise ConflictError(
+                f"Another installation, on {found.device!r}, syncs {directory}. Nothing was changed.",
+                code="already-synced",
+                hint=f"Run `sync remove` there, or choose another folder. If it no longer exists, delete {file}.",
+            )
 
 
 def generations(directory: str) -> dict[str, int]:

@@ -124,6 +124,7 @@ class LocalState:
     scanned_at: float = -math.inf  # The monotonic time at which the last full scan began.
     # Whether no partial scan has followed that scan, and it found neither changes nor issues.
     is_quiet: bool = False
+    asked_at: float = -math.inf  # The monotonic time at which the loss guard last held changes.
     _timings: dict[str, _Timing] = field(default_factory=dict)
 
     @property
@@ -185,7 +186,8 @@ class LocalState:
 
     def note_scan(self, found: Observation, started_at: float | None) -> None:
         """Note when a full scan began, or that a partial one has run if `started_at` is None."""
-        self.is_quiet = started_at is not None and not (found.changes or found.issues)
+        is_away = found.presence is Presence.AWAY  # A disk returns without an event.
+        self.is_quiet = started_at is not None and not (found.changes or found.issues or is_away)
         if started_at is not None:
             self.scanned_at = started_at
 

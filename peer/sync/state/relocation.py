@@ -15,7 +15,6 @@ import stat
 import time
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from itertools import islice
 from pathlib import Path
 from typing import Final
 
@@ -28,11 +27,13 @@ from peer.storage.store import Store
 from peer.storage.updates.file_modes import stores_executable_bit
 from peer.sync.state import installations, metadata, transitions
 from peer.sync.state.live_copy import LiveCopy
+from peer.sync.state.moved_folders import nearby_paths, with_same_inodes
 from trimaran.system.durable_files import write_durably
 from trimaran.system.entries import is_link, link_status, remove_tree
 from trimaran.system.mounts import storage_id
 
-INODES_COMPARED_MAX: Final = 20
+# Precedes `WorkingCopy.storage` while a two-way folder is elsewhere, so that no new directory at its path stands for it.
+_MOVED: Final = "moved from "
 
 
 def marker_path(copy: WorkingCopy, folder: FolderConfig) -> Path:
@@ -44,25 +45,46 @@ def marker_path(copy: WorkingCopy, folder: FolderConfig) -> Path:
 
 
 def check_storage(index: Index, live: LiveCopy) -> None:
-    """Record the storage of a single share, unless it has changed and lacks the working copy's files.
-
-    The caller holds the working copy's lock.
-    """
-    copy, folder = live.copy, live.own_folder
+    """Update the recorded storage of a single share. The caller holds the working copy's lock."""
+    if (folder := live.own_folder) is None:
+        return
     with suppress(OSError):  # The scan then finds the disk unavailable.
-        if folder is None or (storage := storage_id(copy.path)) == copy.storage:
-            return
-        if copy.storage and copy.base is not None and copy.base.size_bytes:
-            is_mirror = folder.undoes_local_changes and metadata.mirror_marker(folder).exists()
-            # The id of some file systems changes when their disk is plugged in again.
-            is_same_disk = any(with_same_inodes(index, [copy], folder, [folder.path]))
-            if not (is_mirror or is_same_disk or is_same_folder(index, [copy], folder, folder.path)):
-                return
-        elif not copy.exists() or metadata.is_disk_unavailable(replace(copy, storage=""), folder):
-            return
-        live.apply(transitions.note_storage, storage)
-        if live.is_saved:
-            live.commit(None, transitions.keep)
+        copy = replace(live.copy, storage=live.copy.storage.removeprefix(_MOVED))
+        is_replaced = folder.is_two_way and _is_replaced(index, copy, folder)
+        storage = _MOVED + copy.storage if is_replaced else _usual_storage(index, copy, folder)
+        if storage != live.copy.storage:
+            live.apply(transitions.note_storage, storage)
+            if live.is_saved:
+                live.commit(None, transitions.keep)
+
+
+def _usual_storage(index: Index, copy: WorkingCopy, folder: FolderConfig) -> str:
+    """Return the present storage, or else the recorded one if that has changed and lacks the working copy's files."""
+    if (storage := storage_id(copy.path)) == copy.storage:
+        return storage
+    if not copy.storage or copy.base is None or not copy.base.size_bytes:
+        is_present = copy.exists() and not metadata.is_disk_unavailable(replace(copy, storage=""), folder)
+        return storage if is_present else copy.storage
+    is_mirror = folder.undoes_local_changes and metadata.mirror_marker(folder).exists()
+    # The id of some file systems changes when their disk is plugged in again.
+    is_same_disk = storage.partition(":/")[2] == copy.storage.partition(":/")[2]
+    is_same_disk = is_same_disk and any(with_same_inodes(index, [copy], folder, [folder.path]))
+    is_usual = is_mirror or is_same_disk or is_same_folder(index, [copy], folder, folder.path)
+    return storage if is_usual else copy.storage
+
+
+def _is_replaced(index: Index, copy: WorkingCopy, folder: FolderConfig) -> bool:
+    """Whether another directory is at a working copy's path, while its marker and its files are nearby."""
+    if not copy.generation or not copy.exists() or marker_path(copy, folder).exists():
+        return False
+    marker = marker_path(copy, folder).relative_to(copy.path)
+    marked = (path for path in nearby_paths(folder) if os.path.lexists(path / marker))
+    return any(with_same_inodes(index, [copy], folder, marked))
+
+
+def has_left(copies: Iterable[WorkingCopy], folder: FolderConfig) -> bool:
+    """Whether a folder is no longer at its path, although another directory may be."""
+    return not os.path.lexists(folder.path) or any(copy.storage.startswith(_MOVED) for copy in copies)
 
 
 def check_marker(store: Store, live: LiveCopy) -> bool:
@@ -73,9 +95,9 @@ def check_marker(store: Store, live: LiveCopy) -> bool:
     """
     if (marker := _writable_marker(live)) is None:
         return False
-    if live.own_folder is not None and live.own_folder.is_two_way:
+    if live.own_folder is not None:
         with suppress(OSError):
-            installations.claim(live.copy.path, store.home.folder)
+            installations.claim(live.own_folder, store.home.folder)
     if is_restored := _is_outdated(live, marker):
         live.replay_journal()
         live.commit(dict.fromkeys(_differing_paths(store.index, live.copy)), transitions.note_restore)
@@ -139,25 +161,6 @@ def is_same_folder(index: Index, copies: Iterable[WorkingCopy], folder: FolderCo
         return True
     has_files = any(copy.base and copy.base.size_bytes and index.has_rows(copy) for copy in moved)
     return has_files and not any(any(_differing_paths(index, copy)) for copy in moved)
-
-
-def with_same_inodes(
-    index: Index, copies: Iterable[WorkingCopy], folder: FolderConfig, paths: Iterable[str]
-) -> Iterator[str]:
-    """Yield the paths that have one of a folder's first files itself, and not just a copy of it."""
-    files = (
-        (f"{copy.path.removeprefix(folder.path)}/{path_in_share(inner)}", row.signature)
-        for copy in copies
-        for inner, row in index.iter_rows(copy)
-        if row.is_file
-    )
-    samples = list(islice(files, INODES_COMPARED_MAX))
-    for path in paths:
-        for inner, signature in samples:
-            with suppress(OSError):
-                if Signature.from_stat(link_status(Path(path + inner))) == signature:
-                    yield path
-                    break
 
 
 def is_exact_copy(original: Path, copy: Path) -> bool:

@@ -16,9 +16,9 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from cluster.api import types as t
-from peer.home.records import FolderConfig, PathIssue
+from peer.home.records import FolderConfig, PathIssue, WorkingCopy
 from peer.home.state_db import StateDatabase
-from peer.paths import base_name, conflict_original_path, is_housekeeping, is_utf8
+from peer.paths import base_name, conflict_original_path, covering_path, is_housekeeping, is_utf8
 from peer.storage.plan import Selector
 from peer.storage.store import Store
 from peer.storage.threads import Author, FileThreads
@@ -178,7 +178,8 @@ class FolderReports:
             # A group folder is up to date without the shares that the user has left out, but a single share is
             # not.
             if folder.is_single_share or not is_intentional:
-                states.add(_effect_on_folder(status, report))
+                is_behind = live is not None and head is not None and _is_behind(live.copy, head)
+                states.add(_effect_on_folder(status, report, is_behind=is_behind))
             if head is None and is_intentional:
                 continue
             entry = SkippedShare(
@@ -298,10 +299,19 @@ class FolderReports:
             yield Conflict(path=copy.path, reason=NOT_MIRRORED, code="local-changes")
 
 
-def _effect_on_folder(status: Status, report: SyncFolder) -> SyncState:
+def _is_behind(copy: WorkingCopy, head: t.FileView) -> bool:
+    """Whether a working copy may differ from the head at other paths than those that it has skipped."""
+    if not has_version(copy, head) or copy.outstanding is None:
+        return True
+    return not all(covering_path(path, copy.issues) for path in copy.outstanding)
+
+
+def _effect_on_folder(status: Status, report: SyncFolder, *, is_behind: bool) -> SyncState:
     """Return the state that a share gives its folder. A folder is blocked only if nothing in it syncs."""
     path_codes = ("local-changes", *(conflict.code for conflict in report.conflicts))
-    if status.state is SyncState.BLOCKED and (report.is_group_folder or status.code in path_codes):
+    # A full disk can stop a whole update, and not only the files that an earlier one has left out.
+    is_about_paths = status.code in path_codes and not (is_behind and status.code == "no-space")
+    if status.state is SyncState.BLOCKED and (report.is_group_folder or is_about_paths):
         return SyncState.PARTIAL
     return status.state
 

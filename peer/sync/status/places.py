@@ -3,23 +3,19 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Collection, Iterator, Mapping
-from contextlib import suppress
-from itertools import islice
+from collections.abc import Collection, Mapping
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 from peer.home.records import FolderConfig, WorkingCopy
-from peer.paths import METADATA_FOLDER, is_utf8
+from peer.paths import METADATA_FOLDER
 from peer.storage.index import Index
 from peer.sync.planning.situation import Status
 from peer.sync.state import installations, metadata, relocation
+from peer.sync.state.moved_folders import nearby_paths, with_same_inodes
 from trimaran.hints import command_line
 from trimaran.reports import SyncState
-from trimaran.system.entries import scan_folder
 from trimaran.system.paths import real_path
-
-SEARCHED_ENTRIES_MAX: Final = 1000  # In each directory in which a moved folder is looked for.
 
 
 class PlaceProblem(NamedTuple):
@@ -37,21 +33,22 @@ def place_problem(
             f"{folder.link} now leads to {target}, which is not shared yet; if this lasts, run `{retry}`"
         )
         return _blocked("directory-missing", message)
-    if not folder.link and not os.path.lexists(folder.path) and any(copy.base for copy in copies):
-        nearby = set(_nearby_paths(folder)) - {copy.path for copy in list(records.values())}
+    again = f"add it again after {command_line('sync remove', folder.target, folder.path)}"
+    if not folder.link and any(copy.base for copy in copies) and relocation.has_left(copies, folder):
+        nearby = set(nearby_paths(folder)) - {copy.path for copy in list(records.values())}
         found = [
             path
-            for path in relocation.with_same_inodes(index, copies, folder, nearby)
+            for path in with_same_inodes(index, copies, folder, nearby)
             if relocation.is_same_folder(index, copies, folder, path)
         ]
         if len(found) == 1:  # A copy that consists of hard links looks like the original.
             move = command_line("sync move", folder.target, *found)
-            return _blocked(
-                "folder-moved", f"it was moved or renamed to {found[0]}. To sync it there: {move}", *found
-            )
+            message = f"it was moved or renamed to {found[0]}. To sync it there: {move}"
+            if os.path.lexists(folder.path):
+                message += f"; to sync the new {folder.path} instead, {again}"
+            return _blocked("folder-moved", message, *found)
     if folder.is_group_folder:
         return _missing_group_folder(folder)
-    again = f"add it again after {command_line('sync remove', folder.target, folder.path)}"
     for copy in copies:
         if metadata.is_on_other_storage(copy):
             message = (
@@ -78,30 +75,3 @@ def _missing_group_folder(folder: FolderConfig) -> PlaceProblem | None:
             f"in it, add the synced folder again. If you moved it: {command_line('sync move', folder.target, 'DIR')}",
         )
     return None
-
-
-def _nearby_paths(folder: FolderConfig) -> Iterator[str]:
-    """Yield where a missing folder is if it or a parent was renamed, or was moved up, down or sideways by one level."""
-    path = Path(folder.path)
-    if (parent := next(filter(os.path.lexists, path.parents), None)) is None:
-        return
-    moved = path.relative_to(parent)
-    siblings, uncles = _entries(parent), _entries(parent.parent)
-    candidates = [sibling.joinpath(*moved.parts[1:]) for sibling in siblings]
-    candidates += (directory / moved for directory in (*siblings, parent.parent, *uncles))
-    for candidate in candidates:
-        if os.path.lexists(candidate):
-            yield candidate.as_posix()
-
-
-def _entries(directory: Path) -> list[Path]:
-    with suppress(OSError), scan_folder(directory) as listing:
-        entries = islice(listing, SEARCHED_ENTRIES_MAX)
-        return sorted(
-            directory / entry.name
-            for entry in entries
-            if is_utf8(entry.name)
-            and not entry.name.startswith(".")  # A folder in the trash of macOS has been deleted.
-            and (entry.is_dir(follow_symlinks=False) or entry.is_file(follow_symlinks=False))
-        )
-    return []

@@ -305,6 +305,12 @@ async def test_rotated_checkpoints_cause_neither_a_question_nor_a_notice(team: T
     write(team.bens, third := large("run/300/weights", 32))
     await agree_on(third)
 
+    # The next one comes so late that the guard has asked.
+    shutil.rmtree(team.bens / "run/300")
+    await team.ben.until_sync(lambda report: report.questions)
+    write(team.bens, fourth := large("run/400/weights", 33))
+    await agree_on(fourth)
+
 
 async def test_a_checkout_and_an_inbox_ask_nothing(team: Team) -> None:
     for branch in (dict.fromkeys(FILES, "another branch"), FILES):

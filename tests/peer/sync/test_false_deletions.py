@@ -124,6 +124,25 @@ async def test_a_new_file_with_the_inode_of_a_deleted_one_is_no_move(
     assert await published_after_a_change(ana, work) == FILES.keys() - {"note"}
 
 
+async def test_a_device_keeps_what_has_moved_to_a_path_that_it_skips(
+    devices: Devices, tmp_path: Path
+) -> None:
+    ana, ben = await devices.add("ana"), await devices.add("ben")
+    anas, bens = write(tmp_path / "anas", FILES), tmp_path / "bens"
+    await ana.sync.add(SHARE, anas)
+    await ben.sync.add(SHARE, bens)
+    await until_idle(ben)
+    (anas / "contracts").rename(anas / ".vscode")
+    await until_report(ben, lambda report: str(bens / "contracts") in [path.path for path in report.ignored])
+    assert read(bens).keys() == FILES.keys()
+
+    write(bens, {"contracts/a": None})
+    await ben.sync.wait()
+    (anas / ".vscode").rename(anas / "2026")
+    await until(lambda: read(bens) == {"2026/a": b"a", "2026/deep/b": b"b", "note": b"note"})
+    await until_idle(ben)
+
+
 async def test_a_move_to_an_ignored_path_is_a_deletion(devices: Devices, tmp_path: Path) -> None:
     ana, work = await devices.add("ana"), write(tmp_path / "work", FILES)
     await ana.sync.add(SHARE, work, exclude=("/private",))
@@ -229,6 +248,7 @@ async def test_a_second_installation_is_refused_but_may_start_from_a_copy(
     await ana.sync.add(SHARE, drive := write(tmp_path / "drive", FILES))
     await until_idle(ana)
     await fails("already-synced", ben.sync.add(SHARE, drive))
+    await fails("already-synced", ben.sync.add("boats/part", drive / "contracts", mode="send-only"))
     await cy.sync.add(SHARE, shutil.copytree(drive, tmp_path / "copy"))
     await until_idle(cy)
     await ana.sync.remove(SHARE)

@@ -94,6 +94,20 @@ async def test_a_device_that_cannot_be_asked_confirms_nothing(pair: Pair) -> Non
     assert any(0 < step.done_bytes < len(BIG) for step in progress)
 
 
+async def test_two_devices_on_one_directory_are_one_copy(devices: Devices, tmp_path: Path) -> None:
+    ana, ben, cy = [await devices.add(name) for name in ("ana", "ben", "cy")]
+    await ana.share(write(tmp_path / "work", FILES))
+    await cy.sync.add(SHARE, nas := tmp_path / "nas", mode="receive-only")
+    await cy.sync.wait()
+    await ben.share(nas, name="work")
+    await until_copies(cy, 3)
+    await ana.stop()
+    error = await fails("last-copy", cy.sync.select(SHARE, nas, remove=["raw"]))
+    assert "ben's ben has no intact copy" in error.message
+    await fails("already-synced", ben.sync.add("boats/raw", nas / "raw"))
+    assert read(nas) == FILES
+
+
 async def test_a_new_group_of_the_same_name_is_not_asked(devices: Devices, tmp_path: Path) -> None:
     ben, trackers = await devices.add("ben"), devices.trackers
     await ben.sync.add(SHARE, bens := write(tmp_path / "bens", FILES))

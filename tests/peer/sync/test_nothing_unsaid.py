@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from testkit.files import arrives, read, write
-from testkit.peers.devices import Device, Devices, fast
+from testkit.peers.devices import Device, Devices, fails, fast
 from testkit.waiting import eventually, until
 from trimaran.reports import SyncMode, SyncState
 
@@ -79,6 +79,9 @@ async def test_a_moved_folder_is_found(
     (report,) = await ana.sync.list()
     assert (report.reason_code, report.moved_to) == ("folder-moved", str(tmp_path / new_path))
 
+    if mode == "two-way":  # A program keeps writing to the old path.
+        write(work, log="log")
+        await fails("folder-moved", ana.sync.wait())
     await ana.sync.move(SHARE, report.moved_to)
     write(tmp_path / new_path, new="new")
     await eventually(lambda: ana.file_paths(SHARE), lambda paths: {*paths} == {*FILES, "new"})
