@@ -103,7 +103,7 @@ async def test_two_devices_on_one_directory_are_one_copy(devices: Devices, tmp_p
     await until_copies(cy, 3)
     await ana.stop()
     error = await fails("last-copy", cy.sync.select(SHARE, nas, remove=["raw"]))
-    assert "ben's ben has no intact copy" in error.message
+    assert "ben's device has no intact copy" in error.message
     await fails("already-synced", ben.sync.add("boats/raw", nas / "raw"))
     assert read(nas) == FILES
 
