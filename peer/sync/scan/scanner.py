@@ -292,7 +292,11 @@ class Scanner:
         for live in copies:
             if live.local.disk.presence is Presence.UNKNOWN and live in self._scheduled:
                 await wait_for_event(self._scheduled[live].has_run)
-        await self.scan_all([live for live in copies if not self._watches.are_complete(live)])
+        await self.scan_all(
+            live
+            for live in copies
+            if live.local.disk.presence is Presence.UNKNOWN or not self._watches.are_complete(live)
+        )
 
     async def scan_all(self, copies: Iterable[LiveCopy], *, skips_locked: bool = False) -> None:
         """Scan working copies completely. Files that must be hashed are left to the background.

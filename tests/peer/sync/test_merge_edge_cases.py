@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from peer.storage.index import Index
-from peer.sync.scan import comparison
+from peer.sync.scan import differences
 from testkit.files import arrives, write
 from testkit.peers.devices import Devices
 from testkit.waiting import until
@@ -82,7 +82,7 @@ async def test_a_disk_without_modes_does_not_publish_its_executable_bit(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     anas, bens = await sync_both(devices, tmp_path)
-    monkeypatch.setattr(comparison, "stores_executable_bit", lambda folder: folder != bens)
+    monkeypatch.setattr(differences, "stores_executable_bit", lambda folder: folder != bens)
     for path in (bens / "notes.txt", bens / "media/film.iso"):
         path.chmod(0o755)  # On exFAT, every file has this mode.
     write(bens, {"notes.txt": "second"})

@@ -87,7 +87,7 @@ async def test_move_link_delete_and_restore(devices: Devices, browser: Browser, 
     for change in (
         "Ana restored notes.txt",
         "Ben deleted notes.txt",
-        "Ana deleted Drafts",
+        "Ana deleted Drafts (2 files)",
         "Ana renamed Logo to Final/Logo",
     ):
         await page.get_by_text(change, exact=True).wait_for()
