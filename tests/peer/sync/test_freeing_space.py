@@ -213,15 +213,15 @@ async def test_freeing_keeps_all_deleted_files_for_the_group(devices: Devices, t
     shutil.rmtree(pair.bens / "c")
     (pair.bens / "d/0").unlink()
     await ben.start()
-    report = await ben.until_sync(lambda report: report.questions)
-    assert "free" in report.questions[0].answers
+    question = await ben.until_asked("mass-deletion", 15)
+    assert "free" in question.answers
 
     await ana.stop()
     await fails("last-copy", ben.sync.answer(SHARE, "free"))
-    assert (await ben.sync.list())[0].questions == report.questions
+    assert (await ben.sync.list())[0].questions == [question]
     await ana.start()
     await eventually(lambda: ben.files.info(SHARE), lambda info: info.seeders)
-    report = await ben.sync.answer(SHARE, "free", question=report.questions[0].id)
+    report = await ben.sync.answer(SHARE, "free", question=question.id)
     assert report.exclude == ("/a", "/b", "/c", "/d/0") and not report.questions
 
     await ben.restart()
