@@ -37,9 +37,9 @@ class Observer:
             now, seen = time.monotonic(), self._observe()
             problems = [(name, problem) for name, check in CHECKS.items() for problem in check(seen)]
             since = {problem: since.get(problem, now) for problem in problems}
-            if lasting := [problem for problem in problems if now - since[problem] > PATIENCE_SECONDS]:
-                name = lasting[0][0]
-                details = [detail for check, detail in lasting if check == name]
+            if persistent := [problem for problem in problems if now - since[problem] > PATIENCE_SECONDS]:
+                name = persistent[0][0]
+                details = [detail for check, detail in persistent if check == name]
                 raise Violation(name, details[0] + (f" (and {len(details) - 1} more)" if details[1:] else ""))
             is_busy = any(view.status["sync_state"] not in goals for view in seen.devices)
             if not problems and (not is_busy or now > deadline):

@@ -52,8 +52,8 @@ class Run:
         themed_share = self._rng.choice((0.4, 0.6, 0.85))
         device = self._devices[0]
         for _ in range(rounds):
-            for each in self._devices:
-                self._attempt(Users.answer, each)
+            for asked in self._devices:
+                self._attempt(Users.answer, asked)
             steps = self._rng.choice((1, 1, 2, 3))
             while steps:
                 if self._rng.random() < 0.3:
@@ -124,7 +124,9 @@ class Run:
     def _check(self, goals: Sequence[str], wait_seconds: float) -> None:
         self._observer.check(goals, wait_seconds)
         running = [device for device in self._devices if device.status and device.installation.is_running]
-        self._log("  checked: " + ", ".join(f"{each.name} {each.status['sync_state']}" for each in running))
+        self._log(
+            "  checked: " + ", ".join(f"{device.name} {device.status['sync_state']}" for device in running)
+        )
 
     def _log(self, text: str) -> None:
         print(f"{time.monotonic() - self._started_at:5.1f} s  {text}", flush=True)

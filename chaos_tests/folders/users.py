@@ -287,7 +287,7 @@ class Users:
         with device.installation.suspended():
             contents = disks.read_files(path, with_metadata=True)
             shutil.rmtree(path)
-            stored = {content for each in self._devices for content in each.all_files()}
+            stored = {content for holder in self._devices for content in holder.all_files()}
         self._ledger.must_survive -= {content for content in contents if not is_recoverable(content, stored)}
         return f"deletes {str(path.relative_to(device.disk))!a}"
 

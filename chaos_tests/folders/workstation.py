@@ -50,6 +50,8 @@ class Workstation:
 
     def all_files(self) -> list[bytes]:
         """Return the user's files, the downloads, the trash and the history stores."""
-        histories = (each.home / "history" for each in (self.installation, self.other_installation))
+        histories = (
+            installation.home / "history" for installation in (self.installation, self.other_installation)
+        )
         tops = (self.storage / "documents", self.drives, self.downloads, *histories)
         return disks.read_files(*tops, with_metadata=True)

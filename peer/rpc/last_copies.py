@@ -78,7 +78,7 @@ def _stored_files(inventory: Inventory, share: StoredShare) -> dict[bytes, Conte
 
 
 async def in_trash(engine: Engine, rows: Sequence[TrashRow], on_progress: OnProgress) -> list[TrashRow]:
-    """Return the entries with content of a listed version, of which no device confirms a lasting copy."""
+    """Return the entries with content of a listed version, of which no device confirms a persistent copy."""
     by_share: defaultdict[tuple[GroupKey, int], list[TrashRow]] = defaultdict(list)
     for row in rows:
         if row.scope is ContentScope.GROUP and is_file(row.content):
@@ -96,7 +96,7 @@ async def in_trash(engine: Engine, rows: Sequence[TrashRow], on_progress: OnProg
 async def in_cache(
     engine: Engine, versions: Sequence[StoredVersion], on_progress: OnProgress
 ) -> list[StoredVersion]:
-    """Return the cached versions that may be listed, and that have a file of which no device confirms a lasting copy."""
+    """Return the cached versions that may be listed, and that have a file of which no device confirms a persistent copy."""
     last = []
     for version in versions:
         record = version.record

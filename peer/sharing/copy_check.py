@@ -97,7 +97,7 @@ class CopyCheck:
             yield
 
     async def last_copies(self, discard: Discard, on_progress: OnProgress) -> set[bytes]:
-        """Return those files of the trash or the cache of which no device, including this one, confirms a lasting copy."""
+        """Return those files of the trash or the cache of which no device, including this one, confirms a persistent copy."""
         left = Unconfirmed(_with_content(discard.files))
 
         async def verify_here(body: VerifyBody) -> Verified:

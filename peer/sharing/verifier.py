@@ -1,6 +1,6 @@
 """Verifies that this device's disk has some files now, for a device that is about to discard them.
 
-Only *lasting* copies count: unchanged files of working copies, and the objects of a replica. The trash, the history
+Only *persistent* copies count: unchanged files of working copies, and the objects of a replica. The trash, the history
 store and the version cache evict files without asking anyone. The index only says where to look: every chunk is read
 from the disk and hashed.
 
@@ -56,7 +56,7 @@ class Verifier:
             for file_hash, _ in asked.files
             if not any(file_hash in file_hashes for file_hashes in discarded)
         }
-        places = self._store.lasting_locations(group, wanted)
+        places = self._store.persistent_locations(group, wanted)
         intact: list[bool] = []
         with LastTree() as folders:
             for file in asked.files:

@@ -99,7 +99,7 @@ def test_content_must_be_on_some_disk_as_a_file_or_as_all_of_its_chunks(scene: S
     assert scene.broken_checks(exclude=["/raw"]) == ["no-loss"]
 
 
-def test_only_a_lasting_problem_is_a_violation(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_only_a_persistent_problem_is_a_violation(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(observer, "POLL_SECONDS", 0.01)
     problems = [[], ["wrong"], ["wrong"]]
     monkeypatch.setitem(CHECKS, "planted", lambda _: iter(problems.pop()))

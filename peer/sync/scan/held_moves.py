@@ -1,6 +1,6 @@
-"""Holds back the deletion that is one half of a move, for as long as the other half cannot be published. Blocks.
+"""Holds the deletion that is one half of a move, for as long as the other half cannot be published. Blocks.
 
-A file has moved if its inode is at or below a path that is held back.
+A file has moved if its inode is at or below a path that is skipped.
 """
 
 from __future__ import annotations
@@ -27,12 +27,14 @@ def held_sources(observation: Observation) -> list[str]:
 
 
 def hold_sources(root: Path, rows: Mapping[str, Row], found: Observation, earlier: Observation) -> None:
-    """Turn the deletions in `found` into issues if their files have moved to a path that is held back.
+    """Turn the deletions in `found` into issues if their files have moved to a path that is skipped.
 
-    `earlier` names the paths that are held back outside the scanned subtrees.
+    `earlier` names the paths that are skipped outside the scanned subtrees.
     """
     deleted = found.deleted_paths
-    targets = _targets(deleted, rows, root, outermost_paths({*_held_back(found), *_held_back(earlier)}))
+    targets = _targets(
+        deleted, rows, root, outermost_paths({*_skipped_paths(found), *_skipped_paths(earlier)})
+    )
     kept = deleted.intersection(with_ancestors(targets))
     for path in kept:
         del found.changes[path]
@@ -48,7 +50,7 @@ def hold_sources(root: Path, rows: Mapping[str, Row], found: Observation, earlie
             )
 
 
-def _held_back(observation: Observation) -> Iterator[str]:
+def _skipped_paths(observation: Observation) -> Iterator[str]:
     """Yield the paths that are not published, except for those whose guard holds both halves of a move itself."""
     yield from observation.unselected
     for path, issue in observation.issues.items():
@@ -57,14 +59,14 @@ def _held_back(observation: Observation) -> Iterator[str]:
 
 
 def _targets(
-    deleted: Collection[str], rows: Mapping[str, Row], root: Path, held_back: Collection[str]
+    deleted: Collection[str], rows: Mapping[str, Row], root: Path, skipped: Collection[str]
 ) -> dict[str, str]:
-    """Return those `deleted` paths that have moved, each with the path in `held_back` that covers its new place."""
+    """Return those `deleted` paths that have moved, each with the path in `skipped` that covers its new place."""
     by_inode = {rows[path].signature.inode: path for path in deleted if not rows[path].is_folder}
     targets: dict[str, str] = {}
-    places: dict[str, str] = {}  # Each entry that is held back, with the path in `held_back` that covers it.
+    places: dict[str, str] = {}  # Each entry that is skipped, with the path in `skipped` that covers it.
     moved_directories: dict[str, str] = {}
-    for held, location in _locations(root.parent, held_back):
+    for held, location in _locations(root.parent, skipped):
         for path, status in _entries(root.parent, location):
             places[path] = held
             if stat.S_ISDIR(status.st_mode):

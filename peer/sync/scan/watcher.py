@@ -41,11 +41,13 @@ class Watcher:
     _tasks: Supervisor
     _timings: Timings
     _checked: set[FolderConfig] = field(default_factory=set)  # The folders for which `_check_place` runs.
+    _is_dispatching: bool = False  # If it is set when `run` restarts, a failure has lost some events.
 
     async def run(self) -> None:
-        """Dispatch events until cancelled. After a failure, a new run continues with the events that have queued up."""
+        """Dispatch events until cancelled. If events were lost, all watched folders are scanned."""
         while True:
-            paths = await self._watches.changes()
+            paths = None if self._is_dispatching else await self._watches.changes()
+            self._is_dispatching = True
             folders = self._watched_folders()
             if paths is None:
                 paths = {live.copy.path for folder in folders for live in self._copies.in_folder(folder)}
@@ -53,6 +55,7 @@ class Watcher:
             paths = {covering_path(path, PathsWhere(is_utf8)) or "" for path in paths}
             # A database is free again when its side files disappear.
             self._dispatch(folders, paths | set(map(sqlite_files.database_of, paths)))
+            self._is_dispatching = False
 
     async def follow_folders(self) -> None:
         """Check the place of each new folder, and remove the watches of former working copies, until cancelled."""

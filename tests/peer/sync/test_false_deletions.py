@@ -48,7 +48,7 @@ async def published_after_a_change(device: Device, folder: Path) -> set[str]:
 
 @pytest.mark.parametrize("target", ["contracts\t2026", os.fsdecode(b"vertr\xe4ge"), ".ssh"])
 @pytest.mark.parametrize("is_running", [True, False], ids=["running", "stopped"])
-async def test_a_directory_stays_in_the_group_while_its_new_name_is_held_back(
+async def test_a_directory_stays_in_the_group_while_its_new_name_is_skipped(
     devices: Devices, tmp_path: Path, target: str, *, is_running: bool
 ) -> None:
     ana, work = await devices.add("ana"), write(tmp_path / "work", FILES | {"old": "old"})

@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 from peer.sync.scan import notifications
+from peer.sync.scan.watcher import Watcher
 from testkit.files import arrives, read, write
 from testkit.peers.devices import Device, Devices, fast
 from testkit.processes import is_watching
@@ -174,3 +175,20 @@ async def test_the_watcher_of_other_systems_follows_folders_and_files(
     await ana.stop()
     await ben.stop()
     await until(lambda: all(thread.name != "watch" for thread in threading.enumerate()))
+
+
+async def test_the_events_of_a_failed_dispatch_are_not_lost(
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ana = await devices.add("ana", timings=WATCHFUL)
+    await ana.sync.add("boats/work", work := write(tmp_path / "work", {"sub/a": "1"}))
+    dispatch = Watcher._dispatch
+
+    def fail_once(watcher: Watcher, folders: Any, paths: set[str]) -> None:
+        if str(work / "sub/b") in paths:
+            monkeypatch.setattr(Watcher, "_dispatch", dispatch)
+            raise OSError(errno.ENOMEM, os.strerror(errno.ENOMEM))
+        dispatch(watcher, folders, paths)
+
+    monkeypatch.setattr(Watcher, "_dispatch", fail_once)
+    await assert_noticed(ana, work, "sub/b")
