@@ -1,4 +1,4 @@
-# Requires Python 3.11 or newer, pip and make.
+# Requires Python 3.14 or newer, pip and make.
 PYTHON ?= python3
 # The interpreters for `make test-wheel`.
 PYTHONS ?= $(PYTHON)
@@ -60,7 +60,7 @@ test-long: test-tools ## Run the tests that are too expensive for CI. Some need 
 test-upgrade: setup ## Upgrade a team from each release, and check the stored formats and protocols (needs the full Git history).
 	$(PYTEST) tests/upgrade tests/formats $(ARGS)
 
-test-wheel: setup ## Run the wheel with the newest and the oldest dependencies. PYTHONS="python3.12 python3.14" tests others.
+test-wheel: setup ## Run the wheel with the newest and the oldest dependencies. PYTHONS="python3.14 python3.15" tests both.
 	$(BIN)/python -m testkit.wheel_smoke_test $(PYTHONS)
 
 test-deploy: $(VENV)/hosts/.root $(VENV)/hosts/.wheels ## Run the deployment guides under real systemd, Docker and Podman (needs root).
@@ -85,7 +85,7 @@ AUDIT := uvx pip-audit --strict --no-deps --disable-pip --requirement
 audit: ## Look for known vulnerabilities in the locked and in the oldest allowed dependencies (needs uv and the internet).
 	$(AUDIT) requirements.lock
 	@mkdir -p build
-	uv pip compile --quiet --resolution lowest-direct --python-version 3.11 --all-extras pyproject.toml -o build/oldest.txt
+	uv pip compile --quiet --resolution lowest-direct --python-version 3.14 --all-extras pyproject.toml -o build/oldest.txt
 	$(AUDIT) build/oldest.txt
 
 test-all: lint lint-web docs test test-slow test-wheel chaos ## Run everything that CI runs.
@@ -130,7 +130,7 @@ clean: ## Delete .venv and the caches.
 	rm -rf $(VENV) .pytest_cache .mypy_cache .ruff_cache build dist
 
 $(VENV)/.installed: requirements.lock pyproject.toml
-	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || { echo "Trimaran needs Python 3.11 or newer; found $$($(PYTHON) --version). Try: make PYTHON=python3.11"; exit 2; }
+	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 14))' || { echo "Trimaran needs Python 3.14 or newer; found $$($(PYTHON) --version). Try: make PYTHON=python3.14"; exit 2; }
 	@test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
 	@$(INSTALL_PACKAGES) -r requirements.lock
 	@$(INSTALL_PACKAGES) --no-deps --no-build-isolation -e .

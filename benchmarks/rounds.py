@@ -94,7 +94,7 @@ def _processor_ticks() -> tuple[int, int]:
     try:
         ticks = [int(word) for word in Path("/proc/stat").read_text().split(maxsplit=9)[1:9]]
         return ticks[7], sum(ticks)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return 0, 0
 
 

@@ -16,7 +16,7 @@ import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from benchmarks import pair
 from benchmarks.contenders import syncthing
@@ -25,8 +25,6 @@ from peer.settings import DEFAULT_TIMINGS
 from testkit import network_namespaces
 from testkit.network_namespaces import Unavailable
 from testkit.processes import Process, wait_until
-
-T = TypeVar("T")
 
 FILE_BYTES = 2_000
 PROJECT_FILES = 1_000  # The size of the folder in which one file is edited.
@@ -129,7 +127,7 @@ def running_syncthing(root: Path, folders: list[Path], link_bytes_per_second: in
         yield Devices(folders, daemons)
 
 
-def compare(
+def compare[T](
     trial: Trial, files: Mapping[str, bytes], measure: Callable[[Devices], T], link_bytes_per_second: int = 0
 ) -> tuple[T, T]:
     """Sync `files` with Trimaran and then with Syncthing, and return the result of `measure` for each."""

@@ -10,10 +10,9 @@ import asyncio
 import signal
 from collections.abc import Coroutine, Iterable
 from types import FrameType
-from typing import Any, NoReturn, TypeVar
+from typing import Any, NoReturn
 
 SIGNALS = (signal.SIGTERM, signal.SIGINT)
-T = TypeVar("T")
 
 
 async def end(tasks: Iterable[asyncio.Task[Any]]) -> list[Exception]:
@@ -43,7 +42,7 @@ def _exit(number: int, frame: FrameType | None) -> NoReturn:
     raise SystemExit(128 + number)
 
 
-def run(main: Coroutine[Any, Any, T]) -> T:
+def run[T](main: Coroutine[Any, Any, T]) -> T:
     """Like `asyncio.run`, but a signal cancels `main` and raises `SystemExit` with 128 plus the signal number."""
     received: list[int] = []
 

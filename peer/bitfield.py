@@ -15,9 +15,9 @@ import re
 from collections.abc import Iterable
 from functools import reduce
 from operator import or_
-from typing import Final, TypeAlias
+from typing import Final
 
-PieceSet: TypeAlias = int
+type PieceSet = int
 
 _REVERSED_BYTES: Final = bytes(int(f"{byte:08b}"[::-1], 2) for byte in range(256))
 

@@ -3,10 +3,8 @@ from __future__ import annotations
 import threading
 from collections import Counter, OrderedDict
 from collections.abc import Callable, Hashable, Mapping
-from typing import Any, Generic, TypeVar
+from typing import Any
 from weakref import WeakValueDictionary
-
-T = TypeVar("T")
 
 
 def evict_oldest(entries: dict[Any, Any], entries_max: int) -> None:
@@ -15,7 +13,7 @@ def evict_oldest(entries: dict[Any, Any], entries_max: int) -> None:
         del entries[next(iter(entries))]
 
 
-class LruCache(Generic[T]):
+class LruCache[T]:
     """A thread-safe LRU cache, bounded by total weight. The newest entry is never evicted.
 
     `parts_of` returns the weight of each part of a value. A part that several values share counts once.

@@ -2,13 +2,8 @@
 
 from __future__ import annotations
 
-import sys
+from compression import zstd
 from typing import Final
-
-if sys.version_info >= (3, 14):
-    from compression import zstd
-else:
-    from backports import zstd
 
 _LEVEL: Final = 3
 _WINDOW_LOG_MAX: Final = 23  # A frame may require up to 8 MiB of memory. `_LEVEL` needs 2 MiB.

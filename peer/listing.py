@@ -19,7 +19,7 @@ from array import array
 from bisect import bisect_left
 from collections import deque
 from collections.abc import Callable, Hashable, Iterator, Sequence
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from msgspec import Struct
 
@@ -49,7 +49,7 @@ class Folder(Struct, frozen=True, gc=False):
     mtime_ns: int | None
 
 
-Item: TypeAlias = FileEntry | LinkEntry | Folder
+type Item = FileEntry | LinkEntry | Folder
 
 
 class Order(NamedTuple):
@@ -245,7 +245,7 @@ class Tree:
             )
 
 
-_Key: TypeAlias = tuple[Hashable, ...]
+type _Key = tuple[Hashable, ...]
 
 
 def _listing_bytes(listing: tuple[_Key, Sequence[int]]) -> dict[object, int]:

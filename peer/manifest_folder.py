@@ -62,14 +62,14 @@ class ManifestFolder:
             root = self._read_root(manifest_id)
             pages = {page_hash: self._read_page(page_hash) for page_hash in root.page_hashes}
             return root.complete(pages, is_checked=is_checked)
-        except (OSError, ManifestError, ManifestMismatchError):
+        except OSError, ManifestError, ManifestMismatchError:
             return None
 
     def count_pages(self, manifest_id: str) -> int:
         """Return the number of a manifest's full pages without loading them, or 0 if its root is unusable."""
         try:
             return len(self._read_root(manifest_id).page_hashes)
-        except (OSError, ManifestError, ManifestMismatchError):
+        except OSError, ManifestError, ManifestMismatchError:
             return 0
 
     def _read_root(self, manifest_id: str) -> Root:
@@ -92,7 +92,7 @@ class ManifestFolder:
                     used.update(self._read_root(manifest_id).page_hashes)
                 except LaterFormatError:
                     return  # Any of the pages may belong to that manifest.
-                except (FileNotFoundError, ManifestError, ManifestMismatchError):
+                except FileNotFoundError, ManifestError, ManifestMismatchError:
                     continue
             for name in pages.difference(map(page_name, used)):
                 (self.path / name).unlink(missing_ok=True)

@@ -10,7 +10,7 @@ from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from functools import cache, cached_property, lru_cache
 from itertools import accumulate, chain, pairwise
 from operator import attrgetter
-from typing import Annotated, Final, Literal, TypeAlias, TypeVar
+from typing import Annotated, Final, Literal
 
 import msgspec
 from msgspec import Meta, Struct
@@ -30,8 +30,7 @@ from state_machine.schema.lineage import Stamp
 from trimaran.chunks import FILE_BYTES_MAX, HASH_BYTES, blake3_digest
 from trimaran.decoding import DECODE_ERRORS
 
-T = TypeVar("T")
-Kind: TypeAlias = Literal["file", "folder"]
+type Kind = Literal["file", "folder"]
 
 # A page ends after a path whose CRC-32 is a multiple of `_BOUNDARY_DIVISOR`, within these bounds.
 PAGE_ENTRIES_MIN: Final = 256
@@ -91,7 +90,7 @@ class FolderEntry(Struct, frozen=True, array_like=True, forbid_unknown_fields=Tr
     stamp: Stamp = 0
 
 
-Entry: TypeAlias = FileEntry | LinkEntry | FolderEntry
+type Entry = FileEntry | LinkEntry | FolderEntry
 
 path_of: Final[Callable[[Entry], str]] = attrgetter("path")
 
@@ -128,7 +127,7 @@ def decompress_verified(compressed: bytes | memoryview, hex_hash: str) -> bytes:
     return encoded
 
 
-def decode_canonical(decoder: msgspec.msgpack.Decoder[T], encoded: bytes) -> T:
+def decode_canonical[T](decoder: msgspec.msgpack.Decoder[T], encoded: bytes) -> T:
     """Decode a root or a page. Raises ManifestError unless encoding it again gives the same bytes."""
     try:
         decoded = decoder.decode(encoded)
@@ -197,7 +196,7 @@ def _entries_of(page: Page) -> PageEntries:
     return _page_decoder.decode(decompress(page.compressed, PAGE_BYTES_MAX))
 
 
-class Column(Sequence[T]):
+class Column[T](Sequence[T]):
     """The entries of one kind in all pages. Access in order is fast, whereas a random access may decode a page."""
 
     def __init__(

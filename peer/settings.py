@@ -6,7 +6,7 @@ It applies new ones by restarting its engine, except for rate limits and additio
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Final, Literal, TypeAlias
+from typing import Final, Literal
 
 from msgspec import field
 
@@ -22,7 +22,7 @@ from trimaran.values import parse_urls
 ANY_ADDRESS: Final = "[::]:0"  # All IPv4 and IPv6 addresses, and a port that the kernel chooses.
 
 # Piece compression. "auto" compresses while the network is the bottleneck.
-Compress: TypeAlias = Literal["auto", "always", "never"]
+Compress = Literal["auto", "always", "never"]
 
 
 class PublicLinkAddress(FrozenStruct):

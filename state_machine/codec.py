@@ -45,7 +45,7 @@ def decode(data: bytes) -> Entry | RuleRejection:
         return RuleRejection(Error.COMMAND_TOO_LARGE, {"limit": limits.COMMAND_BYTES_MAX})
     try:
         entry = _decoder.decode(data)
-    except (msgspec.MsgspecError, ValueError, RecursionError):
+    except msgspec.MsgspecError, ValueError, RecursionError:
         # A command from a newer release looks malformed, but the nodes that know it will apply it.
         cluster_version = _cluster_version_in(data)
         if cluster_version is not None and cluster_version > CLUSTER_VERSION_MAX:
@@ -62,6 +62,6 @@ def _cluster_version_in(data: bytes) -> int | None:
         _command, _caller, _request_id, _request_hash, cluster_version, *_ = msgspec.msgpack.decode(
             data, type=list
         )
-    except (msgspec.MsgspecError, ValueError, TypeError, RecursionError):
+    except msgspec.MsgspecError, ValueError, TypeError, RecursionError:
         return None
     return cluster_version if type(cluster_version) is int else None

@@ -49,7 +49,7 @@ def read(directory: Path) -> dict[str, bytes]:
             continue
         try:
             contents[str(path.relative_to(directory))] = path.read_bytes()
-        except (FileNotFoundError, NotADirectoryError, IsADirectoryError):
+        except FileNotFoundError, NotADirectoryError, IsADirectoryError:
             assert not path.is_symlink(), f"{path} is a dangling link"
     return contents
 
@@ -79,7 +79,7 @@ async def arrives(path: Path, content: str | bytes) -> None:
     def has_content() -> bool:
         try:
             return path.read_bytes() == expected
-        except (FileNotFoundError, NotADirectoryError, IsADirectoryError):
+        except FileNotFoundError, NotADirectoryError, IsADirectoryError:
             return False
 
     await until(has_content, what=f"{path} has arrived")

@@ -6,9 +6,7 @@ import asyncio
 import inspect
 import time
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
-T = TypeVar("T")
 # A deadline that only turns a hang into a failure. It is shorter than the periodic rescan, which would hide a lost event.
 HANG_SECONDS = 30.0
 _PAUSE_SECONDS_MAX = 0.05
@@ -47,7 +45,7 @@ async def until(
         await asyncio.sleep(poll_seconds or _pause_seconds(waited, 0.005))
 
 
-async def eventually(
+async def eventually[T](
     fetch: Callable[[], Awaitable[T]], condition: Callable[[T], object] = bool, seconds: float = HANG_SECONDS
 ) -> T:
     """Fetch a value until it satisfies a condition, and return it. The `TimeoutError` shows the last value."""

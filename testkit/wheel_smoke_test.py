@@ -1,6 +1,6 @@
 """Tests the wheel as users install it, on each given Python interpreter.
 
-    python -m testkit.wheel_smoke_test python3.11 python3.14
+    python -m testkit.wheel_smoke_test python3.14 python3.15
 
 The wheel is built from the source distribution, so that a file missing from either is noticed. Each interpreter gets
 a new virtual environment, in which pip resolves the dependencies afresh, without the lock file. The first interpreter
@@ -49,13 +49,11 @@ NEED_EXTRAS = ("trimaran.filesystem", "peer.send_links.lan", "peer.torrent.downl
 # Python runs this line of a `.pth` file in every process. Without it, the periodic scan would hide a broken watcher.
 DISABLE_PERIODIC_SCAN = "import peer.settings as s; s.DEFAULT_TIMINGS = s.Timings(rescan_seconds=86400)\n"
 
-# Show deprecations too. The exception is a bug in early releases of Python 3.12, whose sqlite3 mistakes numbered
-# placeholders such as `?1` for named ones. Python 3.14 raises an error for a real mistake of that kind.
-_WARNING_FILTERS = "default::DeprecationWarning,ignore:Binding:DeprecationWarning"
+_WARNING_FILTERS = "default::DeprecationWarning"  # Show deprecations too.
 # The first line of a warning, as the `warnings` module prints it.
 _WARNING = re.compile(r"^.*:\d+: \w*Warning: .*$", re.MULTILINE)
 # The daemon works around these problems, so the files arrive although the installation is broken.
-_DAEMON_PROBLEM = re.compile(r"^.*( ERROR |Traceback|notifications are unavailable).*$", re.MULTILINE)
+_DAEMON_PROBLEM = re.compile(r"^.*( ERROR |Traceback|is scanned every minute).*$", re.MULTILINE)
 
 
 class SmokeTestError(Exception):

@@ -126,9 +126,7 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_collection_modifyitems(
-    config: pytest.Config, items: list[pytest.Item]
-) -> Generator[None, None, None]:
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> Generator[None]:
     """Assign the tiers before `-m` selects by marker, and then order the files for the workers."""
     quick_files = {path for path in {item.path for item in items} if _is_in(path, QUICK_DIRECTORIES)}
     for item in items:

@@ -274,7 +274,7 @@ def _read_file(path: Path, home: Path) -> dict[str, ConfigEntry]:
     """
     try:
         table = tomllib.loads(path.read_text(encoding="utf-8"))
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return {}
     except OSError as error:
         raise usage_error(f"The settings file {path} cannot be read: {error.strerror}.") from error

@@ -15,7 +15,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final, TypeAlias
+from typing import Final
 
 from trimaran import version
 from trimaran.errors import UsageError
@@ -24,7 +24,7 @@ from trimaran.system.files import create_file
 
 RELEASE_FILE: Final = "trimaran-release"  # A home may be a directory that also has the user's own files.
 # The steps of one kind of directory, each under the format that it produces. A step gets the directory.
-MigrationSteps: TypeAlias = Mapping[int, Callable[[Path], None]]
+type MigrationSteps = Mapping[int, Callable[[Path], None]]
 
 
 @dataclass(frozen=True, kw_only=True)

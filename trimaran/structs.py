@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-from typing import Any, TypeVar, dataclass_transform
+from typing import Any, dataclass_transform
 
 from msgspec import Struct, StructMeta, convert, field
 from msgspec.structs import asdict
-
-S = TypeVar("S", bound=Struct)
 
 
 class _KeywordOnly(StructMeta):
@@ -23,6 +21,6 @@ class FrozenStruct(Struct, metaclass=_KeywordOnly, frozen=True):
     """A frozen struct with keyword-only fields, such as an RPC result."""
 
 
-def convert_struct(source: Struct, target: type[S], /, **fields: object) -> S:
+def convert_struct[S: Struct](source: Struct, target: type[S], /, **fields: object) -> S:
     """Build a `target` from the fields of `source` that it also has. `fields` add to those, or replace them."""
     return convert(asdict(source) | fields, target, from_attributes=True)

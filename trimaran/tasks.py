@@ -5,7 +5,7 @@ import threading
 from collections.abc import Awaitable, Callable, Coroutine, Hashable
 from contextlib import suppress
 from contextvars import ContextVar
-from typing import Any, ParamSpec, TypeVar
+from typing import Any
 from weakref import WeakValueDictionary
 
 
@@ -31,12 +31,10 @@ async def cancel_and_wait(*tasks: asyncio.Task[object] | None) -> None:
     await asyncio.gather(*started, return_exceptions=True)
 
 
-T = TypeVar("T")
-P = ParamSpec("P")
 AsyncCallback = Callable[[], Awaitable[None]]
 
 
-async def finish_even_if_cancelled(work: Awaitable[T], hurry: Callable[[], object] = lambda: None) -> T:
+async def finish_even_if_cancelled[T](work: Awaitable[T], hurry: Callable[[], object] = lambda: None) -> T:
     """Await `work`, and let it finish even if the caller is cancelled.
 
     On cancellation, call `hurry` (to ask the work to stop early), wait for `work`, and re-raise
@@ -55,7 +53,7 @@ async def finish_even_if_cancelled(work: Awaitable[T], hurry: Callable[[], objec
         raise
 
 
-async def finish_in_thread(function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+async def finish_in_thread[**P, T](function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
     """Like `asyncio.to_thread`, but a cancelled caller waits until the function has returned."""
     return await finish_even_if_cancelled(asyncio.to_thread(function, *args, **kwargs))
 
@@ -110,7 +108,7 @@ class KeyedLocks(WeakValueDictionary[Hashable, asyncio.Lock]):
 class TaskSet(set[asyncio.Task[Any]]):
     """The running tasks of one owner. The event loop alone does not keep a task from being garbage collected."""
 
-    def start(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+    def start[T](self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Run a coroutine in a task, which stays in the set until it has ended."""
         task = asyncio.create_task(work)
         self.add(task)

@@ -293,14 +293,14 @@ class VersionCache:
         """Yield the matching directories of one share or of all. Raises `TrimaranError` for what may be planted."""
         try:
             root_status = self.root.stat()
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return
         # This is checked each time, because a directory in /tmp may disappear, and another user may then create it.
         reject_planted_path(self.root)
         for entry in (self.root / CACHE_MARKER, *([share] if share else self.root.glob(_ANY_SHARE))):
             try:
                 status = link_status(entry)
-            except (FileNotFoundError, NotADirectoryError):
+            except FileNotFoundError, NotADirectoryError:
                 continue
             if status.st_uid != root_status.st_uid and not is_trusted(status, self.root):
                 if entry.name != CACHE_MARKER and share is None:

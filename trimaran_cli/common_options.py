@@ -49,5 +49,5 @@ def login_name() -> str:
     """Return the operating system's user name, which is the default name for a new account or operator."""
     try:
         return getuser()
-    except (KeyError, OSError):  # The user id has no entry in the password database.
+    except KeyError, OSError:  # The user id has no entry in the password database.
         return "user"

@@ -50,7 +50,7 @@ def ask(
             return error.code, json.loads(raw)
         except ValueError:
             return error.code, {}
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return 0, {}
 
 

@@ -14,7 +14,7 @@ from collections import Counter
 from collections.abc import Callable, Coroutine
 from multiprocessing.connection import Connection
 from pathlib import Path
-from typing import Any, Concatenate, ParamSpec, TypeVar
+from typing import Any, Concatenate
 
 from benchmarks.fleet.simulated_peer import SimulatedPeer, count_received_traffic
 from cluster.node.process import raised_gc_thresholds
@@ -28,9 +28,6 @@ PEERS_PER_PROCESS = 500  # More peers get another process, up to one process per
 CONCURRENT_SIGN_INS = 6
 # The same limit for peers that start or finish a download.
 CONCURRENT_DOWNLOAD_CALLS = 24
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 
 class PeerWorker:
@@ -144,7 +141,7 @@ class PeerPool:
             self._calls.append(parent_end)
             self._processes.append(process)
 
-    async def call(
+    async def call[**P, T](
         self,
         method: Callable[Concatenate[PeerWorker, P], Coroutine[Any, Any, T]],
         *arguments: P.args,

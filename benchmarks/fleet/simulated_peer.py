@@ -16,7 +16,7 @@ from collections.abc import Awaitable, Callable, Collection, Coroutine
 from contextvars import ContextVar
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from aiohttp import web
 from aiohttp.client_proto import ResponseHandler
@@ -45,7 +45,6 @@ from trimaran.tasks import cancel_and_wait
 
 GROUP = "crew"
 
-T = TypeVar("T")
 
 _HEARTBEAT = re.compile(rb"[0-9a-f]+\r\n: hb\nid: \d+\n\n\r\n")  # One chunk of the chunked HTTP response.
 _EVENT = re.compile(rb'\{"type":"[a-z_.]+","path"')
@@ -74,7 +73,7 @@ def count_received_traffic() -> None:
     ResponseHandler.data_received = count  # type: ignore[method-assign]
 
 
-async def retry_until_available(call: Callable[[], Awaitable[T]]) -> T:
+async def retry_until_available[T](call: Callable[[], Awaitable[T]]) -> T:
     """Retry a call until the trackers respond, as the daemon does. Raises the error if they reject the call."""
     while True:
         try:
@@ -214,7 +213,7 @@ class SimulatedPeer:
             self._report()
             await self.offer([key])
 
-    def _run_in_background(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+    def _run_in_background[T](self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         def on_done(task: asyncio.Task[T]) -> None:
             self._tasks.discard(task)
             if self.failure is None and not task.cancelled():

@@ -156,7 +156,7 @@ async def _hold_connections(cluster: TrackerCluster, node_id: str, count: int) -
         for _ in range(count // 2):
             try:
                 _, writer = await asyncio.wait_for(asyncio.open_connection(address.host, address.port), 0.5)
-            except (OSError, TimeoutError):
+            except OSError, TimeoutError:
                 break
             held.append(writer)
     return held

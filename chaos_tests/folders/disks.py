@@ -8,11 +8,11 @@ import subprocess
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
-from typing import Final, TypeAlias
+from typing import Final
 
 METADATA: Final = ".trimaran"
 # By relative path, the content of each file and the target of each link.
-Tree: TypeAlias = dict[str, bytes | str]
+type Tree = dict[str, bytes | str]
 
 
 def walk(top: Path, *, with_metadata: bool = False) -> Iterator[os.DirEntry[str]]:

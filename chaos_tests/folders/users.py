@@ -16,7 +16,7 @@ import unicodedata
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Final, TypeAlias
+from typing import Final
 
 from chaos_tests.folders import disks
 from chaos_tests.folders.checks import selected_paths
@@ -470,7 +470,7 @@ def _remove(path: Path) -> None:
         path.unlink()
 
 
-Action: TypeAlias = Callable[[Users, Workstation], str]
+type Action = Callable[[Users, Workstation], str]
 
 EVERYDAY: Final[tuple[Action, ...]] = (
     Users.create,

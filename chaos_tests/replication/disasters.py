@@ -293,7 +293,7 @@ class Run:
         paths = [path for path, found in self._disks.files(replica).items() if found == digest]
         try:
             _flip_bit(paths[0], self._rng)
-        except (IndexError, FileNotFoundError):
+        except IndexError, FileNotFoundError:
             # The replica has just released the version.
             await self.rot_a_byte()
             return

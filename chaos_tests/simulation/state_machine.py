@@ -8,12 +8,12 @@ machines with the same revision and chain have the same history.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any, TypeAlias
+from typing import Any
 from zlib import crc32
 
 import msgspec
 
-Command: TypeAlias = tuple[str, str, str, str]
+type Command = tuple[str, str, str, str]
 """(kind, request id or "", key, value), where the kind is `put`, `bump` or `refuse`."""
 
 _encode = msgspec.msgpack.Encoder().encode

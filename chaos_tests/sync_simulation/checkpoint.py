@@ -7,14 +7,11 @@ import shutil
 import traceback
 from collections.abc import Callable
 from pathlib import Path
-from typing import TypeVar
 
 import msgspec
 
-T = TypeVar("T")
 
-
-def call_in_fork(function: Callable[[], T], result_type: type[T]) -> T | None:
+def call_in_fork[T](function: Callable[[], T], result_type: type[T]) -> T | None:
     """Call a function in a forked process that exits without any cleanup. Return None if that process fails."""
     reader, writer = os.pipe()
     if (child := os.fork()) == 0:

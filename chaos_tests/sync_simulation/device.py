@@ -146,7 +146,7 @@ class Device:
                 await (await self._daemon.session()).serve()
             except Killed:
                 return
-            except (OSError, TrimaranError):
+            except OSError, TrimaranError:
                 if not was_full and not self.disk.is_full:
                     raise
                 (self.home / "lock").unlink(missing_ok=True)

@@ -6,7 +6,7 @@ import io
 import random
 import stat
 from pathlib import Path
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from cluster.api import types as t
 from peer.manifest import Manifest
@@ -33,7 +33,7 @@ class Entry(NamedTuple):
 DIRECTORY: Final = Entry(0)
 CORRUPT: Final = -1  # The `edit` of content that no user has saved.
 EMPTY: Final = -2  # The `edit` of an empty file.
-Tree: TypeAlias = dict[str, Entry]  # By path in the share.
+type Tree = dict[str, Entry]  # By path in the share.
 
 
 def is_within(path: str, ancestor: str) -> bool:

@@ -12,9 +12,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Coroutine
 from contextvars import Context, ContextVar
-from typing import Any, Final, TypeVar
-
-T = TypeVar("T")
+from typing import Any, Final
 
 EPOCH_SECONDS: Final = 1_780_000_000  # The Unix time at which the virtual clock starts.
 _TICK_SECONDS: Final = 1e-5  # Each iteration takes this long, so that a loop that polls the clock ends.
@@ -32,7 +30,7 @@ class Process:
         self.context = Context()
         self.context.run(current_process.set, self)
 
-    def start(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+    def start[T](self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Run a coroutine in this process. The task never ends if the process is killed."""
         return LOOP.create_task(work, context=self.context.copy())
 
@@ -91,7 +89,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
         heapq.heappush(self._timers, (when, next(self._numbers), handle))
         return handle
 
-    def run_in_executor(self, executor: Any, func: Callable[..., T], *args: Any) -> asyncio.Future[T]:  # type: ignore[override]
+    def run_in_executor[T](self, executor: Any, func: Callable[..., T], *args: Any) -> asyncio.Future[T]:  # type: ignore[override]
         future: asyncio.Future[T] = self.create_future()
 
         def finish(setter: Callable[[Any], None], value: object) -> None:

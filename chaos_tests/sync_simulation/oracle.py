@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable
 from dataclasses import dataclass
-from typing import Final, TypeAlias
+from typing import Final
 
 from cluster.api import types as t
 from peer.paths import conflict_original_path, parent_of
@@ -16,7 +16,7 @@ from .files import CORRUPT, DIRECTORY, Entry, Tree, differing_paths, edits_in, i
 from .trace import Trace
 
 OWN_PREFIX: Final = "only-"  # Only the user NAME changes the directory `only-NAME`.
-Placed: TypeAlias = tuple[str, Entry]  # An entry at a path.
+type Placed = tuple[str, Entry]  # An entry at a path.
 
 
 @dataclass(frozen=True, eq=False)

@@ -117,7 +117,7 @@ class Api:
         try:
             async with self._http.get(f"{self.urls[node]}{path}", timeout=timeout) as response:
                 return await response.text(), response.headers.get("Date", "")
-        except (aiohttp.ClientError, TimeoutError, OSError):
+        except aiohttp.ClientError, TimeoutError, OSError:
             return "", ""
 
     def stream(self, node: str, prefix: str, since: int) -> aiohttp.client._RequestContextManager:

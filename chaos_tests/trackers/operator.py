@@ -55,7 +55,7 @@ async def invite(cluster: TrackerCluster, node_id: str) -> None:
         try:
             await _join(cluster, node_id)
             break
-        except (TrackerError, AuthorityError):
+        except TrackerError, AuthorityError:
             if attempt == JOIN_ATTEMPTS:
                 raise
             await asyncio.sleep(1)

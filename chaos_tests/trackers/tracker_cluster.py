@@ -190,7 +190,7 @@ class TrackerCluster:
         listen = node.config.http_listen
         try:
             _, writer = await asyncio.wait_for(asyncio.open_connection(listen.host, listen.port), 1)
-        except (OSError, TimeoutError):
+        except OSError, TimeoutError:
             return False
         writer.close()
         return True

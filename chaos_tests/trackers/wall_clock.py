@@ -1,6 +1,6 @@
 """Shifts the wall clock of a running process with an LD_PRELOAD shim.
 
-libfaketime is not used, because it breaks `time.sleep` on Python 3.11.
+libfaketime is not used, because it can break `time.sleep`.
 """
 
 from __future__ import annotations

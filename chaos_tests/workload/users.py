@@ -285,7 +285,7 @@ class Workload:
                                 self._open_gaps.pop(watcher, None)
                             if self.stop_watching.is_set():
                                 return
-            except (OSError, TimeoutError, asyncio.IncompleteReadError, ValueError):
+            except OSError, TimeoutError, asyncio.IncompleteReadError, ValueError:
                 pass  # Broken streams are expected under faults.
             except Exception as error:
                 if type(error).__module__.partition(".")[0] != "aiohttp":

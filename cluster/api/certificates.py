@@ -185,7 +185,7 @@ def remote_certificate(connection: SSLInfo | None) -> x509.Certificate | None:
     """Return the parsed result of `remote_certificate_der`, or None if it is empty or malformed."""
     try:
         return x509.load_der_x509_certificate(remote_certificate_der(connection))
-    except (ValueError, x509.InvalidVersion):
+    except ValueError, x509.InvalidVersion:
         return None
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Literal, TypeAlias
+from typing import Literal
 
 from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives import hashes, serialization
@@ -11,7 +11,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cluster.api.certificates import key_fingerprint
 
 # The purpose is signed too, so that a signature cannot be reused for another one.
-Purpose: TypeAlias = Literal["forwarding", "handover"]
+type Purpose = Literal["forwarding", "handover"]
 
 
 def sign(key: ec.EllipticCurvePrivateKey, purpose: Purpose, statement: str) -> str:
@@ -29,7 +29,7 @@ def signer_of(signature: str, purpose: Purpose, statement: str) -> str | None:
         point, der = map(bytes.fromhex, signature.split("."))
         key = ec.EllipticCurvePublicKey.from_encoded_point(ec.SECP256R1(), point)
         key.verify(der, _signed_bytes(purpose, statement), ec.ECDSA(hashes.SHA256()))
-    except (ValueError, InvalidSignature):
+    except ValueError, InvalidSignature:
         return None
     return key_fingerprint(key)
 

@@ -110,7 +110,7 @@ class _Diagnosis:
             try:
                 async with asyncio.timeout(self._seconds):
                     self._passed("name", ", ".join(await self._resolve(self._host)))
-            except (OSError, UnicodeError):
+            except OSError, UnicodeError:
                 self._failed(
                     "name", f"{self._host} cannot be resolved", "Check the name, the network and any VPN."
                 )
@@ -159,7 +159,7 @@ class _Diagnosis:
         except TimeoutError:
             self._failed("TLS", "TCP connects, but the handshake gets no answer", _MTU_HINT)
             return False
-        except (aiohttp.ClientError, OSError):
+        except aiohttp.ClientError, OSError:
             self._failed(
                 "TLS", "the handshake failed", "Another program, or a network's login page, answers there."
             )

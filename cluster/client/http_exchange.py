@@ -276,7 +276,7 @@ def _classify_response(request: Request, response: aiohttp.ClientResponse, body:
         return Succeeded(body)
     try:
         return Succeeded(msgspec.convert(orjson.loads(body), request.route.response_type))
-    except (orjson.JSONDecodeError, msgspec.ValidationError):
+    except orjson.JSONDecodeError, msgspec.ValidationError:
         return Failed("malformed response", is_indefinite=True)
 
 
@@ -286,7 +286,7 @@ def _parse_problem(response: aiohttp.ClientResponse, body: bytes) -> Problem | N
         return None
     try:
         problem = msgspec.convert(orjson.loads(body), Problem, strict=True)
-    except (orjson.JSONDecodeError, msgspec.ValidationError):
+    except orjson.JSONDecodeError, msgspec.ValidationError:
         return None
     code = problem.code or problem.type.rsplit("/", 1)[-1]
     return msgspec.structs.replace(problem, status=response.status, code=code)

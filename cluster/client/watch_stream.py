@@ -143,7 +143,7 @@ class WatchStream:
 
     async def messages(
         self, request: Callable[[int], Request], since: int
-    ) -> AsyncGenerator[WatchMessage | Heartbeat, None]:
+    ) -> AsyncGenerator[WatchMessage | Heartbeat]:
         """Yield messages after revision `since`, and heartbeats. `request` builds the request for a revision.
 
         Raises `HistoryGone` if the stream cannot be resumed, and `ApiProblem` for other rejections, such as

@@ -7,7 +7,7 @@ has been imported.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import Any, Final, TypeVar, get_args, get_type_hints
+from typing import Any, Final, get_args, get_type_hints
 
 import msgspec
 from aiohttp import web
@@ -17,12 +17,11 @@ from cluster.service.service import Service
 from state_machine.schema.operations import ApiResponse
 
 Handler = Callable[[Service, Request, Any], Awaitable[ApiResponse | web.StreamResponse]]
-_Handler = TypeVar("_Handler", bound=Handler)
 
 HANDLERS: Final[dict[str, Handler]] = {}  # Keyed by route name.
 
 
-def handler(function: _Handler) -> _Handler:
+def handler[HandlerT: Handler](function: HandlerT) -> HandlerT:
     """Register a function for the operation type, or union of types, that annotates its third parameter.
 
     The dispatcher calls the function after the checks that the route declares have passed. The function may

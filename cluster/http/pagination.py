@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Callable, Collection
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -29,19 +29,17 @@ PAGE_ACCESSES_MAX: Final = 100_000  # Table accesses for building one page's vie
 SCANNED_PER_ROW: Final = 50  # Comparing this many keys is charged as one row.
 
 Key = tuple[int, str]  # The sort key of a row. It must be unique within its list.
-_Row = TypeVar("_Row")
-_View = TypeVar("_View")
 
 
-def paginate(
+def paginate[RowT, ViewT, Row, View](
     service: Service,
     request: Request,
-    rows: Collection[_Row],
+    rows: Collection[RowT],
     *,
-    key: Callable[[_Row], Key],
-    view: Callable[[_Row], _View | None],
+    key: Callable[[RowT], Key],
+    view: Callable[[RowT], ViewT | None],
     is_urgent: bool = False,
-) -> tuple[list[_View], str]:
+) -> tuple[list[ViewT], str]:
     """Return the views of the rows after the request's cursor, and the next cursor ("" on the last page).
 
     `rows` may be in any order. `view` converts a row for the response, or returns None to omit it. The page
@@ -55,7 +53,7 @@ def paginate(
         service.row_rate.take(request, cost)
     after = cursor_key(request)
     remaining = rows if after is None else [row for row in rows if key(row) > after]
-    views: list[_View] = []
+    views: list[ViewT] = []
     # One extra row shows whether there is another page.
     candidates = heapq.nsmallest(PAGE_ROWS_MAX + 1, remaining, key=key)
     size_bytes = 0

@@ -105,7 +105,7 @@ class DataFolder:
         """Return the saved URLs by key fingerprint. They are only hints, so an unreadable file counts as empty."""
         try:
             return msgspec.json.decode(self.address_book_file.read_bytes(), type=dict[str, list[str]])
-        except (OSError, msgspec.DecodeError):
+        except OSError, msgspec.DecodeError:
             return {}
 
     def hints(self) -> list[str]:
@@ -145,7 +145,7 @@ def _read_format_number(path: Path) -> int | None:
     """Return the format in `cluster.json`, or None if that is missing or damaged, which `ClusterIdentity.load` reports."""
     try:
         return msgspec.json.decode(DataFolder(path).cluster.read_bytes(), type=_FormatHeader).format
-    except (OSError, msgspec.DecodeError):
+    except OSError, msgspec.DecodeError:
         return None
 
 

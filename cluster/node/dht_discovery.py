@@ -11,6 +11,7 @@ import secrets
 import socket
 import time
 from dataclasses import dataclass
+from itertools import batched
 from typing import Final
 
 from cluster.api.discovery_keys import discovery_key, info_hashes
@@ -20,7 +21,6 @@ from cluster.service.service import Service
 from state_machine.cluster_version import CLUSTER_VERSION_1_2
 from state_machine.commands import PutDiscoverySecret
 from state_machine.state.rows import DISCOVERY_SECRET
-from trimaran.batching import batched
 from trimaran.network.addresses import host_and_port, is_local_url
 from trimaran.network.dht import PUBLIC_NODES, look_up_and_announce
 

@@ -259,7 +259,7 @@ class NodeAdmission:
                 _, writer = await asyncio.open_connection(
                     address.host, address.port, ssl=self._raft_tls, server_hostname=""
                 )
-        except (OSError, TimeoutError):  # OSError includes TLS errors.
+        except OSError, TimeoutError:  # OSError includes TLS errors.
             if node.key_fingerprint not in self._unreachable:
                 self._unreachable.add(node.key_fingerprint)
                 _log.info("waiting for the invited node %s to answer at %s", node.node_id, node.raft)

@@ -16,7 +16,7 @@ import logging
 import socket
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from typing import Final, TypeAlias
+from typing import Final
 
 import msgspec
 
@@ -69,7 +69,7 @@ class _CaResponse(msgspec.Struct, frozen=True, array_like=True, tag=3):
 
 
 # Nodes of different releases exchange these, so the rules for Raft's messages apply: append fields, and keep tags.
-NoteBody: TypeAlias = _Report | _CaRequest | _CaResponse
+type NoteBody = _Report | _CaRequest | _CaResponse
 _notes: Final = msgspec.msgpack.Decoder(NoteBody)
 
 

@@ -7,7 +7,6 @@ translation. PySyncObj must never decode an entry, because it would use pickle, 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TypeAlias
 
 import msgspec
 
@@ -16,7 +15,7 @@ from cluster.consensus import NodeInfo
 COMMANDS = b"\x00"
 CONFIGURATION = b"\x02"  # Type 1 is the no-op entry.
 
-Batch: TypeAlias = tuple[int, int, list[bytes]]
+type Batch = tuple[int, int, list[bytes]]
 """(origin, sequence, commands): commands that one node proposed together.
 
 `origin` is a random number that identifies the proposing process, not the node. Sequence numbers start over

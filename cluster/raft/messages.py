@@ -10,13 +10,11 @@ thus knows when it sent the request, and relies on no clock but its own (Raft th
 
 from __future__ import annotations
 
-from typing import TypeAlias
-
 import msgspec
 
 from cluster.consensus import DiskState
 
-Entry: TypeAlias = tuple[bytes, int, int]
+type Entry = tuple[bytes, int, int]
 """A log entry as (command, index, term), the layout that PySyncObj uses.
 
 This is a plain tuple because the garbage collector would keep traversing every named tuple in a long log.
@@ -231,7 +229,7 @@ class DiskReport(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=21)
     longest_seconds: float  # The duration of the longest recent operation, which may be unfinished.
 
 
-Message: TypeAlias = (
+type Message = (
     AppendEntries
     | Ack
     | RequestVote

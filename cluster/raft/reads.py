@@ -17,12 +17,12 @@ from __future__ import annotations
 import heapq
 import itertools
 from collections.abc import Callable
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from cluster.raft.algorithm.raft import Raft
 from cluster.raft.messages import Probe, ProbeAck, ReadIndex, ReadIndexAck
 
-OnConfirmed: TypeAlias = Callable[[int | None], None]
+type OnConfirmed = Callable[[int | None], None]
 """A callback that receives the read index, or None if leadership could not be confirmed."""
 
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator, Iterable
-from typing import Final, TypeVar
+from typing import Final
 
 from prometheus_client.core import Metric
 
@@ -23,10 +23,8 @@ COPIES_PER_ROW: Final = 4  # Counting this many copies costs one row.
 ACCESSES_PER_ROW: Final = 16  # This many table accesses, as counted by `METER`, cost one row.
 SLICE_ROWS: Final = 500  # The work between two yields to the event loop.
 
-T = TypeVar("T")
 
-
-async def in_slices(
+async def in_slices[T](
     service: Service, group: str, items: Iterable[T], payer: Request | None
 ) -> AsyncIterator[tuple[CopyCounter, T]]:
     """Yield each item with an up-to-date `CopyCounter` for the group, pausing after each batch of work.

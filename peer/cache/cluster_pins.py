@@ -53,7 +53,7 @@ def _pins_of_issuers(chain: list[x509.Certificate], authorities: list[x509.Certi
 def _has_issued(issuer: x509.Certificate, subject: x509.Certificate) -> bool:
     try:
         subject.verify_directly_issued_by(issuer)
-    except (ValueError, TypeError, InvalidSignature):
+    except ValueError, TypeError, InvalidSignature:
         return False
     return _constraints(issuer).ca  # Any member has a certified key with which to sign.
 

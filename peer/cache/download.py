@@ -9,7 +9,7 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import ExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass
-from typing import Final, TypeVar
+from typing import Final
 
 from cluster.api import types as t
 from peer.cache.builder import (
@@ -39,8 +39,6 @@ from trimaran.system import locks
 from trimaran.system.files import open_for_update
 from trimaran.tasks import cancel_and_wait, finish_in_thread
 from trimaran.version_cache import LOCK, StoredVersion, VersionCache, short_digest
-
-T = TypeVar("T")
 
 PROGRESS_SECONDS: Final = 0.5
 SOURCES_MAX: Final = 8  # The most recently used versions in which unchanged content is looked for.
@@ -217,7 +215,7 @@ class CacheDownload:
             await finish_in_thread(staging.sync)
             await finish_in_thread(builder.finish, self._staging, self._ca_pin)
 
-    async def _evicting_if_full(self, attempt: Callable[[], Awaitable[T]]) -> T:
+    async def _evicting_if_full[T](self, attempt: Callable[[], Awaitable[T]]) -> T:
         """Repeat an attempt that finds the disk full, as long as eviction frees some space."""
         while True:
             try:

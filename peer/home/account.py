@@ -12,7 +12,6 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TypeVar
 
 from cluster.client.client import TrackerClient
 from cluster.client.latest_position import LatestPosition
@@ -25,8 +24,6 @@ from peer.home.state_db import StateDatabase
 from peer.settings import peer_settings
 from trimaran.settings import HomeOptions
 
-A = TypeVar("A")
-
 
 @dataclass(frozen=True, slots=True)
 class Account:
@@ -37,7 +34,7 @@ class Account:
     ca: Path | None  # The certificate of the cluster's CA.
     _pending: PendingWrites
 
-    async def write(self, action: tuple[str, ...], call: Callable[[str], Awaitable[A]]) -> A:
+    async def write[A](self, action: tuple[str, ...], call: Callable[[str], Awaitable[A]]) -> A:
         """Run `call` with an idempotency key for `action`, which is the name and arguments of the write.
 
         The key is saved in the home first. If this process is killed, a repeated command reuses the key, and

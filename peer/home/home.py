@@ -287,7 +287,7 @@ def load_cluster(home: Path) -> HomeCluster | None:
     """Return the content of `cluster.json`, or None if it is missing or corrupt. Blocks."""
     try:
         return msgspec.json.decode((home / _CLUSTER_FILE).read_bytes(), type=HomeCluster)
-    except (OSError, msgspec.DecodeError):
+    except OSError, msgspec.DecodeError:
         return None
 
 

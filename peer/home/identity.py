@@ -12,7 +12,7 @@ import threading
 from collections.abc import Callable
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Final, TypeAlias
+from typing import Final
 
 import msgspec
 from cryptography import x509
@@ -25,7 +25,7 @@ from trimaran.hints import command_line
 from trimaran.home import SIGN_IN_FILE
 from trimaran.system.durable_files import sync_folder, write_durably
 
-ContextMaker: TypeAlias = Callable[[Path, Path, Path], ssl.SSLContext]
+type ContextMaker = Callable[[Path, Path, Path], ssl.SSLContext]
 RENEW_AT_FRACTION: Final = 0.5  # A certificate is renewed at this fraction of its lifetime.
 
 
@@ -40,7 +40,7 @@ def load_sign_in(home: Path) -> SignIn | None:
     """Return the login that is saved in a home, or None if there is none or it is unreadable."""
     try:
         return msgspec.json.decode((home / SIGN_IN_FILE).read_bytes(), type=SignIn)
-    except (OSError, msgspec.DecodeError):
+    except OSError, msgspec.DecodeError:
         return None
 
 

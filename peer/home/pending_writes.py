@@ -17,7 +17,7 @@ import sqlite3
 import time
 import uuid
 from collections.abc import Awaitable, Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from cluster.client.errors import TrackerError
 from cluster.client.idempotency import new_idempotency_key
@@ -32,8 +32,6 @@ KEY_SECONDS_MAX: Final = 600.0
 # The errors that reject the saved key itself. The write is then retried with a new key.
 _KEY_REJECTED_CODES: Final = frozenset({"request-mismatch", "request-too-old"})
 
-A = TypeVar("A")
-
 
 class PendingWrites:
     """The pending writes of one home. Several processes may use them at once."""
@@ -41,7 +39,7 @@ class PendingWrites:
     def __init__(self, database: StateDatabase) -> None:
         self._database = database
 
-    async def run_once(self, intent: str, write: Callable[[str], Awaitable[A]]) -> A:
+    async def run_once[A](self, intent: str, write: Callable[[str], Awaitable[A]]) -> A:
         """Call `write` with an idempotency key, and return its result. Raises what `write` raises.
 
         `intent` identifies the write, and must name the user. It is saved on the disk, so it must not contain secrets.
@@ -68,7 +66,7 @@ class PendingWrites:
         age_seconds = time.time_ns() / 1e9 - created_ms / 1e3
         return key if age_seconds < KEY_SECONDS_MAX else None
 
-    async def _write(self, intent: str, key: str, write: Callable[[str], Awaitable[A]]) -> A:
+    async def _write[A](self, intent: str, key: str, write: Callable[[str], Awaitable[A]]) -> A:
         try:
             answer = await write(key)
         except TrackerError as error:

@@ -10,7 +10,7 @@ import asyncio
 import logging
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -22,8 +22,6 @@ log = logging.getLogger("trimaran.peer.home")
 RETRY_SECONDS: Final = 5.0  # The delay after a failed write.
 SAVED_SECONDS: Final = 5.0  # The shortest pause that `write_rate_pause` returns.
 SAVED_BYTES_PER_SECOND: Final = 50_000
-
-C = TypeVar("C")
 
 
 def write_rate_pause(size_bytes: int) -> float:
@@ -45,7 +43,7 @@ class SavedSetting:
         self._changed = asyncio.Event()
         self._saving = asyncio.Lock()
 
-    def load(self, content: type[C]) -> C | None:
+    def load[C](self, content: type[C]) -> C | None:
         """Return the saved value, or None if it is missing or corrupt."""
         try:
             return msgspec.msgpack.decode(self._database.setting(self._name) or b"", type=content)

@@ -26,7 +26,7 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import Executor, ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 from urllib.parse import quote, unquote, urlsplit
 
 from aiohttp import web
@@ -54,7 +54,6 @@ from trimaran.tasks import KeyedLocks, cancel_and_wait, finish_even_if_cancelled
 
 log = logging.getLogger("trimaran.peer.public_links")
 
-T = TypeVar("T")
 
 CONNECTIONS_MAX: Final = 128
 BLOCK_BYTES: Final = 1 << 20  # The size of one disk read.
@@ -224,7 +223,7 @@ class PublicLinkServer:
             return _unavailable()
         return _not_found() if page is None else _html(page)
 
-    async def _run_for(self, link: PublicLink, work: Callable[[], T]) -> T:
+    async def _run_for[T](self, link: PublicLink, work: Callable[[], T]) -> T:
         """Run blocking work on a link's manifest, one request of the link at a time.
 
         Loading or listing a large manifest takes seconds. A thread cannot be cancelled, so the next request

@@ -15,7 +15,6 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Set
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TypeVar
 
 import msgspec
 
@@ -47,8 +46,6 @@ from state_machine.limits import REMOVED_RETENTION_MS
 from trimaran.errors import NoSpaceError
 from trimaran.structs import convert_struct
 from trimaran.tasks import KeyedLocks, assert_on_event_loop, finish_even_if_cancelled, finish_in_thread
-
-T = TypeVar("T")
 
 
 class ReplicaConfig(msgspec.Struct, kw_only=True):
@@ -98,7 +95,7 @@ class Inventory:
         self._disk_lock = asyncio.Lock()
         self._loop = asyncio.get_running_loop()
 
-    async def on_disk(self, work: Callable[..., T], *arguments: object) -> T:
+    async def on_disk[T](self, work: Callable[..., T], *arguments: object) -> T:
         """Run `work(*arguments)` in a thread, serialized with all other changes to the directory.
 
         Once it has started, the work finishes even if the caller is cancelled.

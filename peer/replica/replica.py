@@ -11,6 +11,7 @@ import logging
 import math
 import time
 from contextlib import suppress
+from itertools import batched
 from typing import Final
 
 from msgspec import Struct
@@ -31,7 +32,6 @@ from peer.storage.trash import Trash
 from peer.tracker.agent import TrackerAgent
 from peer.tracker.group_view import GroupView
 from state_machine.limits import CLAIMS_PER_REQUEST_MAX
-from trimaran.batching import batched
 from trimaran.errors import UsageError
 from trimaran.hints import command_line
 from trimaran.reports import LocalReplica, OrphanedShare, SkippedShare

@@ -17,7 +17,7 @@ from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, suppress
-from typing import Annotated, Any, Final, Self, TypeVar
+from typing import Annotated, Any, Final, Self
 
 from msgspec import Meta
 from msgspec.structs import asdict
@@ -47,12 +47,12 @@ Port = Annotated[int, Meta(ge=0, le=65_535)]
 # The type of `on_data`. It waits while the client is slow to read.
 SendData = Callable[[bytes | memoryview], Awaitable[None]]
 
-R = TypeVar("R")
-Handler = TypeVar("Handler", bound=Callable[..., Awaitable[Any]])
 HANDLERS: Final[dict[str, Callable[..., Awaitable[Any]]]] = {}  # By RPC method name.
 
 
-def handles(declared: Callable[..., Any]) -> Callable[[Handler], Handler]:
+def handles[Handler: Callable[..., Awaitable[Any]]](
+    declared: Callable[..., Any],
+) -> Callable[[Handler], Handler]:
     """Register the decorated function as the handler of the RPC method `declared`.
 
     The handler takes a `Host`, followed by the method's parameters without defaults. It may return any struct that
@@ -175,13 +175,13 @@ class Host(SessionEvents, ABC):
                 async with signed_in(self.options) as account:
                     yield account
 
-    async def read(self, operation: Operation[R], *, timeout_seconds: float | None = None) -> R:
+    async def read[R](self, operation: Operation[R], *, timeout_seconds: float | None = None) -> R:
         """Send a query to the trackers as the logged-in user. Raises `TrimaranError`."""
         async with self.account() as account:
             trackers = account.trackers.with_timeout(timeout_seconds) if timeout_seconds else account.trackers
             return await trackers.send(operation)
 
-    async def write(self, operation: Operation[R]) -> R:
+    async def write[R](self, operation: Operation[R]) -> R:
         """Send a write to the trackers as the logged-in user. Raises `TrimaranError`.
 
         The idempotency key is saved with the operation until the outcome is known, so repeating the call after a crash
@@ -235,7 +235,7 @@ class Host(SessionEvents, ABC):
         """
 
 
-async def call_daemon(options: HomeOptions, call: Callable[[Client], R]) -> R:
+async def call_daemon[R](options: HomeOptions, call: Callable[[Client], R]) -> R:
     """Run `call` with a client of a home's daemon, which may be this process. Starts the daemon if necessary."""
     thread = ThreadPoolExecutor(1)  # A long download must not occupy the loop's small default pool.
     try:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import closing, suppress
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from cluster.api import types as t
 from cluster.client.errors import Unavailable
@@ -24,8 +24,6 @@ from state_machine.schema.timestamps import rfc3339
 from trimaran.errors import TrimaranError, UnavailableError
 from trimaran.reports import FileInfo
 from trimaran.structs import convert_struct
-
-A = TypeVar("A")
 
 
 class CachedState(NamedTuple):
@@ -92,7 +90,7 @@ async def is_outage_confirmed(host: Host) -> bool:
     return False
 
 
-async def query_or_cached(
+async def query_or_cached[A](
     host: Host, ask: Callable[[], Awaitable[A]], recall: Callable[[CachedState], A | None]
 ) -> A:
     """Return `ask()`, or `recall` of the cached state if the trackers are unreachable.

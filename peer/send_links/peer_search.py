@@ -11,7 +11,7 @@ import asyncio
 import ssl
 from collections.abc import Callable, Coroutine, Iterable, Sequence
 from dataclasses import dataclass
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from cluster.api.certificates import remote_peer_id
 from cluster.api.types import SwarmPeer
@@ -24,11 +24,9 @@ CONNECT_SECONDS_MAX: Final = 4.0
 SEARCH_SECONDS_MAX: Final = 20.0  # How long to wait for discovery to find the first peer.
 ADDRESSES_MAX: Final = 64  # The most unverified addresses to keep, because anyone can publish addresses.
 
-Found: TypeAlias = Callable[[Iterable[str]], None]  # Receives the untrusted URLs of other peers.
+type Found = Callable[[Iterable[str]], None]  # Receives the untrusted URLs of other peers.
 # Publishes this peer's current URLs under the link's rendezvous keys, and looks up other peers, until cancelled.
-DiscoveryMethod: TypeAlias = Callable[
-    [SendLinkKeys, Callable[[], list[str]], Found], Coroutine[Any, Any, None]
-]
+type DiscoveryMethod = Callable[[SendLinkKeys, Callable[[], list[str]], Found], Coroutine[Any, Any, None]]
 
 
 @dataclass(eq=False, repr=False)
@@ -111,7 +109,7 @@ class PeerSearch:
                 )
             peer_id = remote_peer_id(writer.get_extra_info("ssl_object"))
             writer.close()
-        except (OSError, ValueError, TimeoutError):  # The peer is offline, or does not have the link.
+        except OSError, ValueError, TimeoutError:  # The peer is offline, or does not have the link.
             return
         finally:
             del self._probes[address]

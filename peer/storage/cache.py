@@ -18,15 +18,13 @@ from contextlib import suppress
 from dataclasses import dataclass
 from itertools import count
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from peer.home.records import GroupKey
 from peer.storage.chunk_store import ChunkStore
 from trimaran.chunks import Chunk
 from trimaran.system.durable_files import drop_cache
 from trimaran.system.ownership import make_private_folder
-
-T = TypeVar("T")
 
 CACHE_BYTES_MAX: Final = 1 << 30
 DISK_SHARE_MAX: Final = 0.1  # The disk tier's maximum fraction of the space that would be free without it.
@@ -197,7 +195,7 @@ class ReadCache:
         self._writer.shutdown(cancel_futures=True)
         self.delete_folder()
 
-    def _submit(self, task: Callable[[T], None], argument: T) -> None:
+    def _submit[T](self, task: Callable[[T], None], argument: T) -> None:
         """Queue a task on the writer thread. An I/O error aborts only that task."""
         with suppress(RuntimeError):  # The cache is closed.
             self._writer.submit(task, argument)

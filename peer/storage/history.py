@@ -26,6 +26,7 @@ import threading
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
+from itertools import batched
 from typing import Final
 
 from msgspec.structs import replace
@@ -37,7 +38,6 @@ from peer.storage.index import FileStatus, Row, TrashReason, TrashRow, disk_byte
 from peer.storage.store import Store, open_in_copy
 from peer.storage.threads import OnRead
 from peer.storage.trash import Origin, Trash, as_snapshot, is_idle, is_in_trash, open_entry, total_used_bytes
-from trimaran.batching import batched
 from trimaran.chunks import blake3_digest
 from trimaran.system.durable_files import sync_all, sync_folder
 from trimaran.system.file_systems import sync_file_system

@@ -112,7 +112,7 @@ class Ignores:
                 for entry in (self._parent / path).iterdir():
                     if not is_internal_name(entry.name):
                         yield from self.private_paths(f"{path}/{entry.name}".lstrip("/"))
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             pass
         except PermissionError:
             yield path
@@ -159,7 +159,7 @@ class Ignores:
     def _withheld(self) -> set[str]:
         try:
             text = os.fsdecode(self._withheld_file.read_bytes())
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return set()
         return {self._prefix + path for path in text.split("\0")}
 
@@ -218,7 +218,7 @@ def is_rule_file(path: str) -> bool:
 def _read_lines(path: str) -> tuple[str, ...]:
     try:
         status = link_status(path)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return ()
     # Through a link, a member could change the rules unnoticed.
     if not stat.S_ISREG(status.st_mode) or status.st_size > FILE_BYTES_MAX:

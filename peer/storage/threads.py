@@ -7,14 +7,13 @@ import threading
 from collections.abc import Callable, Hashable
 from contextlib import AsyncExitStack
 from contextvars import copy_context
-from typing import Final, NamedTuple, TypeAlias, TypeVar
+from typing import Final, NamedTuple
 from weakref import WeakValueDictionary
 
 from peer.supervision.jobs import JobPool, note_progress
 from trimaran.tasks import finish_even_if_cancelled
 
-T = TypeVar("T")
-OnRead: TypeAlias = Callable[[int], object]  # Takes the number of bytes that were just read.
+type OnRead = Callable[[int], object]  # Takes the number of bytes that were just read.
 
 _THREADS_MAX: Final = 256  # Threads start only on demand, so the quotas determine their actual number.
 
@@ -42,7 +41,7 @@ class FileThreads:
         # A semaphore exists only while a job holds it or waits for it.
         self._semaphores: WeakValueDictionary[Hashable, asyncio.Semaphore] = WeakValueDictionary()
 
-    async def run(
+    async def run[T](
         self, work: Callable[[OnRead], T], on_read: OnRead = lambda _: None, *, author: Author | None
     ) -> T:
         """Run blocking work that reports the bytes it reads. If the caller is cancelled, it ends at its next report.

@@ -327,7 +327,7 @@ class _Walk:
             return "a link out of the folder"
         try:
             real = link.resolve(strict=True)
-        except (OSError, RuntimeError):
+        except OSError, RuntimeError:
             return "a link to nowhere"
         if description := secret_file(real):
             return f"a link to {description}"

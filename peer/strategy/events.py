@@ -22,7 +22,7 @@ late `PieceVerified` still marks its piece as present. The life cycle is:
 from __future__ import annotations
 
 from enum import Enum
-from typing import TypeAlias, dataclass_transform
+from typing import dataclass_transform
 
 from msgspec import Struct
 
@@ -189,7 +189,7 @@ class TokenRenewed(_Message):
     """There is a new valid token."""
 
 
-Event: TypeAlias = (
+type Event = (
     PeerJoined
     | PeerLeft
     | Connected
@@ -269,6 +269,6 @@ class Done(_Message):
     """Every piece is verified. The scheduler emits this action once."""
 
 
-Action: TypeAlias = (
+type Action = (
     Connect | DropPeer | RequestPiece | RequestNext | CancelRequest | PushHave | ReportPeer | FindPeers | Done
 )

@@ -7,12 +7,11 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Iterable, Sequence
-from itertools import accumulate
+from itertools import accumulate, batched
 from typing import Final
 
 from peer.bitfield import PieceSet, mask_from_indices
 from peer.manifest import Manifest
-from trimaran.batching import batched
 
 # The first round takes about a second on a link of 1 MiB/s.
 FIRST_ROUND_BYTES: Final = 1 << 20

@@ -9,10 +9,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextvars import ContextVar
 from dataclasses import dataclass
 from types import FrameType
-from typing import Any, Final, ParamSpec, TypeVar
-
-P = ParamSpec("P")
-T = TypeVar("T")
+from typing import Any, Final
 
 # The watched task to which new jobs belong. Its child tasks inherit the value.
 job_owner: Final[ContextVar[asyncio.Task[Any] | None]] = ContextVar("job_owner", default=None)
@@ -50,7 +47,7 @@ def note_progress() -> None:
 class JobPool(ThreadPoolExecutor):
     """A thread pool whose work is listed in `unfinished_jobs`."""
 
-    def submit(self, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
+    def submit[**P, T](self, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
         job = Job(job_owner.get())
 
         def run() -> T:

@@ -8,12 +8,10 @@ import threading
 import traceback
 from collections.abc import Awaitable, Callable
 from types import FrameType
-from typing import Any, NamedTuple, TypeVar
-
-T = TypeVar("T")
+from typing import Any, NamedTuple
 
 
-async def idle(waiting: Awaitable[T]) -> T:
+async def idle[T](waiting: Awaitable[T]) -> T:
     """Await something that may take any amount of time, so that the wait does not count as a stall.
 
     `asyncio.sleep` and `wait_for_event` need no such wrapper.

@@ -99,7 +99,7 @@ class SwarmConnection:
         try:
             while True:
                 await self._socket.send_bytes(await self._frames.get())
-        except (ConnectionError, aiohttp.ClientError, RuntimeError):
+        except ConnectionError, aiohttp.ClientError, RuntimeError:
             self.close()
 
 

@@ -332,7 +332,7 @@ class SwarmConnections:
             async for data in connection.received_frames():
                 if (frame := decode(data)) is not None:
                     self._handle(swarm, connection, frame)
-        except (FrameError, RequestRejectedError, ConnectionError):
+        except FrameError, RequestRejectedError, ConnectionError:
             pass
         except FloodError:
             swarm.banned.add(peer_id)

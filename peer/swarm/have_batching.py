@@ -7,7 +7,7 @@ therefore announces promptly only to the peers that can act on it.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 from peer.bitfield import PieceSet, without
 
@@ -21,10 +21,9 @@ class ConnectedPeer(Protocol):
     announced: PieceSet  # The local pieces that were announced to the remote peer.
 
 
-_Peer = TypeVar("_Peer", bound=ConnectedPeer)
-
-
-def urgent_peers(ours: PieceSet, all_pieces: PieceSet, peers: Sequence[_Peer]) -> list[_Peer]:
+def urgent_peers[PeerT: ConnectedPeer, Peer: ConnectedPeer](
+    ours: PieceSet, all_pieces: PieceSet, peers: Sequence[PeerT]
+) -> list[PeerT]:
     """Return the connected peers that need our new pieces announced now.
 
     - A leecher does if it lacks an unannounced piece, and knows of few other pieces to request from us.

@@ -9,7 +9,7 @@ A later release may add types of frames, fields at the end of a frame, and field
 from __future__ import annotations
 
 import re
-from typing import Annotated, Final, TypeAlias, get_args
+from typing import Annotated, Final, get_args
 
 import msgspec
 from msgspec import Meta, Struct
@@ -78,7 +78,7 @@ class GoneFrame(Struct, frozen=True, tag="gone", array_like=True):
     """The sender leaves the swarm. This is not a fault."""
 
 
-Frame: TypeAlias = Hello | HaveFrame | PexFrame | TokenFrame | GoneFrame
+Frame = Hello | HaveFrame | PexFrame | TokenFrame | GoneFrame
 
 
 class _FrameHeader(Struct, array_like=True):
@@ -134,7 +134,7 @@ def frame_bytes_max(pieces: int) -> int:
 
 _Count = Annotated[int, Meta(ge=0, le=limits.FILE_SIZE_BYTES_MAX)]
 # A half-open byte range [start, end) in a version's concatenated files.
-Range: TypeAlias = tuple[_Count, _Count]
+type Range = tuple[_Count, _Count]
 
 
 class PieceBody(Struct, frozen=True):
@@ -180,7 +180,7 @@ class ListsBody(Struct, frozen=True):
 
 
 # A file's hash and its size in bytes.
-FileRef: TypeAlias = tuple[Annotated[bytes, Meta(min_length=32, max_length=32)], _Count]
+type FileRef = tuple[Annotated[bytes, Meta(min_length=32, max_length=32)], _Count]
 
 
 class VerifyBody(Struct, frozen=True):

@@ -53,5 +53,5 @@ async def probe(opened: socket.socket, peer_id: str, token: str, tls: ssl.SSLCon
         raise error.__cause__ or error from None
     except TimeoutError:
         raise ProbeFailedError("it connects, but the data stalls") from None
-    except (aiohttp.ClientError, asyncio.IncompleteReadError):
+    except aiohttp.ClientError, asyncio.IncompleteReadError:
         raise ProbeFailedError("it connects, but the data is cut off") from None

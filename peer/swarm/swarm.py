@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Iterator
-from typing import Final, Protocol, TypeAlias
+from typing import Final, Protocol
 
 from cluster.api.tokens import Claims
 from peer.bitfield import PieceSet, full_mask
@@ -28,7 +28,7 @@ from peer.swarm.connection import SwarmConnection
 CONNECTIONS_PER_SWARM_MAX: Final = 256
 CONNECT_FAILURES_MAX: Final = 16  # Peer exchange can name any number of fake peers.
 
-SwarmKey: TypeAlias = tuple[GroupKey, str]  # The group and the manifest id.
+type SwarmKey = tuple[GroupKey, str]  # The group and the manifest id.
 
 
 class SwarmDownload(Protocol):

@@ -135,7 +135,7 @@ class PrivatePaths:
                     blocked[step.path] = _IN_THE_WAY
                 elif step.is_conflict and (ignores.covers(on_disk) or any(ignores.private_paths(on_disk))):
                     blocked[step.path] = _IGNORED_HERE
-            except (FileNotFoundError, NotADirectoryError):
+            except FileNotFoundError, NotADirectoryError:
                 continue  # The entry is gone, which the updater will notice.
             except PermissionError:
                 if step.is_conflict:  # A directory that cannot be listed may contain anything.

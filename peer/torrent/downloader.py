@@ -314,7 +314,7 @@ def main() -> None:
     with suppress(Stopped, BrokenPipeError):
         try:
             write(Complete(result=Downloader(request, write, stop).run()))
-        except (Stopped, BrokenPipeError):
+        except Stopped, BrokenPipeError:
             raise
         except Exception as error:
             write(_failure(error))

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import sys
 from asyncio.subprocess import DEVNULL, PIPE, Process
 from contextlib import suppress
 from importlib.util import find_spec
@@ -11,7 +10,6 @@ from typing import Final
 
 import msgspec
 
-from peer.extras import install_command
 from peer.torrent.messages import LINE_BYTES_MAX, Complete, Crashed, Download, Failed, Response, Running
 from trimaran.errors import TrimaranError, UnfinishedError, UsageError
 from trimaran.reports import OnProgress, TorrentResult
@@ -76,8 +74,5 @@ async def _stop(process: Process) -> None:
 
 
 def _not_installed() -> TrimaranError:
-    if sys.version_info >= (3, 14):
-        hint = "libtorrent is not available for this version of Python. Install Trimaran with Python 3.11 to 3.13, and with the extra `torrent`."
-    else:
-        hint = f"Install it: {install_command('torrent')}"
+    hint = "libtorrent is not available for this version of Python. Install Trimaran with Python 3.11 to 3.13, and with the extra `torrent`."
     return UsageError("BitTorrent needs libtorrent, which is not installed.", code="no-libtorrent", hint=hint)

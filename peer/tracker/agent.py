@@ -10,7 +10,7 @@ import asyncio
 import logging
 import time
 from collections.abc import Awaitable
-from typing import Final, TypeVar
+from typing import Final
 
 from cluster.api import types as t
 from cluster.client.client import TrackerClient
@@ -38,7 +38,6 @@ from trimaran.tasks import cancel_and_wait
 
 log = logging.getLogger("trimaran.peer.trackers")
 
-T = TypeVar("T")
 
 # Without a response or heartbeat for this long, the trackers count as unreachable.
 SILENCE_SECONDS_MAX: Final = 3.0
@@ -171,7 +170,7 @@ class TrackerAgent:
         """Whether the watch has just heard from a tracker. A tracker without a quorum sends no heartbeats."""
         return abs(time.time() - self._watch.current_at) <= SILENCE_SECONDS_MAX
 
-    async def fail_fast(self, read: Awaitable[T]) -> T:
+    async def fail_fast[T](self, read: Awaitable[T]) -> T:
         """Await a tracker read, but cancel it and raise `Unavailable` if the trackers are or become unreachable.
 
         Use this only if the caller has a fallback, such as the cache, because the trackers may merely be slow.

@@ -12,7 +12,7 @@ from __future__ import annotations
 import ipaddress
 import socket
 from collections.abc import Callable, Iterable, Sequence
-from typing import Final, TypeAlias
+from typing import Final
 from urllib.parse import urlsplit
 
 from state_machine import limits
@@ -25,7 +25,7 @@ from trimaran.network.own_addresses import (
 )
 from trimaran.network.proxy import ProxyFailedError, proxy_for
 
-IpAddress: TypeAlias = ipaddress.IPv4Address | ipaddress.IPv6Address
+type IpAddress = ipaddress.IPv4Address | ipaddress.IPv6Address
 
 # The IP versions that each wildcard listen address accepts.
 _VERSIONS: Final = {"0.0.0.0": {4}, "::": {4, 6}, "": {4, 6}}  # noqa: S104

@@ -196,7 +196,7 @@ class GroupDocuments:
                 counted = await self._host.read(t.ListCopies(file.group, file.name))
                 file = msgspec.structs.replace(file, copies=counted.copies)
             self._store.put(f"file/{shared}", self._describers[file.group](file))
-        except (DeniedError, NotFoundError):
+        except DeniedError, NotFoundError:
             self._store.remove(f"file/{shared}")
 
     async def _read_status(self) -> None:

@@ -63,7 +63,7 @@ async def check_directory(directory: str | Path) -> Path:
         raise _rejection(directory, reason)
     try:
         resolved = await asyncio.to_thread(resolve_trusted_links, Path(directory))
-    except (OSError, RuntimeError, ValueError):
+    except OSError, RuntimeError, ValueError:
         raise _rejection(directory, "it is not a valid path") from None
     if reason := await asyncio.to_thread(_why_unsafe, resolved):
         raise _rejection(resolved, reason)

@@ -18,7 +18,7 @@ from state_machine.commands import ALL_PARTITIONS, Prune, RaiseClusterVersion, R
 from state_machine.draft import Draft
 from state_machine.rules.registry import rule
 from state_machine.state.state import State
-from state_machine.state.tables import NestedTable, V
+from state_machine.state.tables import NestedTable
 
 from .invites import prune_invites
 from .swarms import remove_from_all_swarms
@@ -69,7 +69,7 @@ def _prune_expired_rows(state: State, command: Prune, partitions: frozenset[int]
         is_half_full = 2 * len(rows) >= rows_max
         return is_half_full or not command.is_clock_new
 
-    def drop_expired(
+    def drop_expired[V](
         table: NestedTable[V], end_ms: Callable[[V], int], rows_max: float = inf, all_rows_max: float = inf
     ) -> int:
         """Remove the rows whose `end_ms(row)` has passed, and return their number.

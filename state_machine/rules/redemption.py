@@ -25,8 +25,8 @@ from state_machine.draft import Draft
 from state_machine.errors import Error, RuleError
 from state_machine.schema.invites import (
     AccountGrant,
+    AnyGrant,
     DeviceGrant,
-    GrantT_co,
     GroupGrant,
     Invite,
     TrackerGrant,
@@ -44,9 +44,9 @@ from .tracker_owners import may_invite_new_users, record_tracker_device
 from .users import add_user
 
 
-def _require_invite(
-    state: State, grant_type: type[GrantT_co], subject: str, secret_hash: str, at_ms: int
-) -> Invite[GrantT_co]:
+def _require_invite[G: AnyGrant](
+    state: State, grant_type: type[G], subject: str, secret_hash: str, at_ms: int
+) -> Invite[G]:
     """Return the valid invite with this secret. `subject` is its group or user, or "" for a tracker invite."""
     invite = state.valid_invite(grant_type, subject, secret_hash, at_ms)
     if invite is None:

@@ -3,19 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final, TypeVar, get_type_hints
+from typing import Any, Final, get_type_hints
 
 from state_machine.commands import Command
 from state_machine.draft import Draft
 from state_machine.state.state import State
 
 Rule = Callable[[State, Any, Draft], Any]
-_Rule = TypeVar("_Rule", bound=Rule)
 
 RULES: Final[dict[type[Command], Rule]] = {}
 
 
-def rule(function: _Rule) -> _Rule:
+def rule[RuleT: Rule](function: RuleT) -> RuleT:
     """Register a function as the rule for the command type in the annotation of its parameter `command`.
 
     A rule's result must be encodable as MessagePack. For a routed command without a handler, the result is None or

@@ -9,7 +9,7 @@ default.
 
 from __future__ import annotations
 
-from typing import Annotated, ClassVar, Final, Generic, Literal, TypeVar, dataclass_transform
+from typing import Annotated, ClassVar, Final, Literal, dataclass_transform
 
 from msgspec import Meta, Struct
 
@@ -143,7 +143,6 @@ class TrackerGrant(Grant, tag="tracker"):
 
 
 AnyGrant = GroupGrant | KeyGrant | DeviceGrant | AccountGrant | TrackerGrant
-GrantT_co = TypeVar("GrantT_co", bound=AnyGrant, covariant=True)
 GRANTS: Final[dict[str, type[AnyGrant]]] = {
     grant.type: grant for grant in (GroupGrant, KeyGrant, DeviceGrant, AccountGrant, TrackerGrant)
 }
@@ -162,7 +161,7 @@ class Issuer(Struct, frozen=True, array_like=True, gc=False):
     node_id: str | None = None
 
 
-class Invite(Struct, Generic[GrantT_co], frozen=True, array_like=True, gc=False):
+class Invite[G: AnyGrant](Struct, frozen=True, array_like=True, gc=False):
     """A row of `State.invites`.
 
     Access keys and tracker invites stay after they are redeemed. Other invites are removed with their last
@@ -170,7 +169,7 @@ class Invite(Struct, Generic[GrantT_co], frozen=True, array_like=True, gc=False)
     """
 
     secret_hash: str  # hex SHA-256
-    grant: GrantT_co
+    grant: G
     made_by: str  # The creator: a user name, or the name of the issuer.
     made_ms: int
     expires_ms: int

@@ -27,9 +27,7 @@ from typing import (
     Any,
     ClassVar,
     Final,
-    Generic,
     Literal,
-    TypeVar,
     cast,
     dataclass_transform,
     get_args,
@@ -99,12 +97,8 @@ class Done(ApiResponse):
     """The request was executed."""
 
 
-_Result_co = TypeVar("_Result_co", covariant=True)
-_Declaration = TypeVar("_Declaration", bound="type[Operation[Any]]")
-
-
 @dataclass_transform(frozen_default=True, field_specifiers=(msgspec.field,))
-class Operation(Struct, Generic[_Result_co], frozen=True):
+class Operation[Result_co](Struct, frozen=True):
     """Base of all operations. An instance holds the arguments of one request."""
 
     route: ClassVar[Route]
@@ -162,7 +156,7 @@ class Route:
     media_type: str = "text/plain"
     stream_of: type | None = None  # The message type of a streaming response.
 
-    def __call__(self, operation: _Declaration) -> _Declaration:
+    def __call__[Declaration: type[Operation[Any]]](self, operation: Declaration) -> Declaration:
         """Bind this route to the decorated class, and register it. This sets `operation` and `name`."""
         self.operation: type[Operation[Any]] = operation
         self.name = re.sub("(?<!^)(?=[A-Z])", "_", operation.__name__).lower()

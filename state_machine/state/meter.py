@@ -14,9 +14,7 @@ is not thread-safe.
 from __future__ import annotations
 
 from collections.abc import ItemsView, Iterable, Iterator, Mapping, ValuesView
-from typing import Final, TypeVar
-
-V = TypeVar("V")
+from typing import Final
 
 
 class Meter:
@@ -34,14 +32,14 @@ class Meter:
 METER: Final = Meter()
 
 
-def metered(rows: Iterable[V]) -> Iterator[V]:
+def metered[V](rows: Iterable[V]) -> Iterator[V]:
     """Yield the rows and count each one. A loop that ends early pays only for what it has read."""
     for row in rows:
         METER.accesses += 1
         yield row
 
 
-class Rows(Mapping[str, V]):
+class Rows[V](Mapping[str, V]):
     """A read-only view of a dict that meters lookups and iteration, but not `len`."""
 
     __slots__ = ("_rows",)
@@ -79,14 +77,14 @@ class Rows(Mapping[str, V]):
         return {key: rows[key] for key in metered(keys) if key in rows}
 
 
-class _Items(ItemsView[str, V]):
+class _Items[V](ItemsView[str, V]):
     _mapping: Rows[V]
 
     def __iter__(self) -> Iterator[tuple[str, V]]:
         return metered(self._mapping._rows.items())
 
 
-class _Values(ValuesView[V]):
+class _Values[V](ValuesView[V]):
     _mapping: Rows[V]
 
     def __iter__(self) -> Iterator[V]:

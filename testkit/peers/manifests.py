@@ -7,7 +7,7 @@ import os
 import zlib
 from collections.abc import Iterable, Mapping
 from pathlib import Path
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 import msgspec
 
@@ -20,7 +20,7 @@ PIECE = 256 << 10
 
 # Maps each path to a file's bytes, a symlink's target, or None for an empty directory. The path "" denotes a
 # single-file share.
-Content: TypeAlias = Mapping[str, bytes | str | None]
+type Content = Mapping[str, bytes | str | None]
 
 
 class Shared:
@@ -80,7 +80,9 @@ def decode_manifest(
     """Decode and validate a compressed root and its full pages."""
     decoded = Root.decode(root, manifest_id)
     hashes = decoded.page_hashes
-    return decoded.complete(dict(zip(hashes, map(Page.decode, pages, hashes), strict=True)), base)
+    return decoded.complete(
+        dict(zip(hashes, map(Page.decode, pages, hashes, strict=False), strict=True)), base
+    )
 
 
 def write_content(root: Path, content: Content) -> Path:

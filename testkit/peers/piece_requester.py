@@ -147,7 +147,7 @@ class PieceRequester:
                             self.last_byte_wall_ms = time.time_ns() // 1_000_000
                     if not is_receiving_piece:
                         await asyncio.sleep(RETRY_SECONDS)
-            except (OSError, asyncio.IncompleteReadError, ssl.SSLError):
+            except OSError, asyncio.IncompleteReadError, ssl.SSLError:
                 if is_receiving_piece:
                     self.cut += 1
                 await asyncio.sleep(RETRY_SECONDS)

@@ -52,12 +52,12 @@ def test_the_declared_dependencies_are_the_imported_ones() -> None:
                 imported.update(alias.name.partition(".")[0] for alias in node.names)
             elif isinstance(node, ast.ImportFrom) and node.module and not node.level:
                 imported.add(node.module.partition(".")[0])
-    imported -= {*PACKAGES, *sys.stdlib_module_names, "compression"}  # `compression` is new in Python 3.14.
+    imported -= {*PACKAGES, *sys.stdlib_module_names}
 
     project = PYPROJECT["project"]
     lists = [project["dependencies"], *project["optional-dependencies"].values()]
     declared = {Requirement(line).name for lines in lists for line in lines}
-    modules = {"argon2-cffi": "argon2", "backports.zstd": "backports", "PyJWT": "jwt"}
+    modules = {"argon2-cffi": "argon2", "PyJWT": "jwt"}
     assert imported == {modules.get(name, name.replace("-", "_")) for name in declared}
 
 

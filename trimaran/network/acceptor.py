@@ -15,13 +15,12 @@ import socket
 import ssl
 import traceback
 from collections.abc import Awaitable, Callable
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from trimaran.network.handshakes import connect_accepted
 from trimaran.system.sockets import is_closed_by_remote
 from trimaran.tasks import AsyncCallback, TaskSet, cancel_and_wait
 
-T = TypeVar("T")
 Receive = Callable[[socket.socket, str], Awaitable[None]]
 
 # The accept loop yields after this many connections, so that a burst does not starve other tasks.
@@ -53,7 +52,7 @@ def client_network(address: str) -> str:
     return str(parsed if parsed.version == 4 else ipaddress.ip_network((parsed, 64), strict=False))
 
 
-class ConnectionSlots(Generic[T]):
+class ConnectionSlots[T]:
     """A fixed number of slots with fair eviction. Each slot has an owner: a network, a user or a peer.
 
     Not thread-safe.

@@ -14,15 +14,15 @@ from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
 from datetime import UTC, date, datetime, timedelta
 from ipaddress import ip_address
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import msgspec
 
 from trimaran.bencoding import bdecode, bencode
 from trimaran.network.addresses import join_host_port
 
-Found: TypeAlias = Callable[[list[str]], object]  # Receives URLs like `https://IP:PORT`.
-Address: TypeAlias = tuple[str, int]
+type Found = Callable[[list[str]], object]  # Receives URLs like `https://IP:PORT`.
+type Address = tuple[str, int]
 
 PUBLIC_NODES: Final = (
     ("dht.libtorrent.org", 25401),

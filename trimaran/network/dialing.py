@@ -9,20 +9,18 @@ from collections import deque
 from collections.abc import Callable, Coroutine, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from trimaran.network.addresses import is_private
 from trimaran.network.proxy import ProxyFailedError, describe_proxy, open_tunnel, proxy_for, uses_proxy
 from trimaran.network.resolver import Resolver, resolve_untrusted
 from trimaran.system.sockets import share_port
 
-T = TypeVar("T")
-
 HEAD_START_SECONDS: Final = 0.25  # The "connection attempt delay" of RFC 8305, section 5.
 PROXY_HEAD_START_SECONDS: Final = 1.0
 
 
-async def race(
+async def race[T](
     attempts: Sequence[Callable[[], Coroutine[Any, Any, T]]],
     head_start_seconds: float,
     discard: Callable[[T], object],

@@ -22,14 +22,12 @@ import time
 from collections.abc import Callable, Coroutine, Mapping
 from dataclasses import dataclass
 from selectors import EVENT_READ, EVENT_WRITE, SelectorKey
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 from weakref import WeakKeyDictionary, WeakValueDictionary
 
 from trimaran.network.acceptor import client_network
 from trimaran.network.time_slices import SLICE_SECONDS, slice_seconds
 from trimaran.system.sockets import Selector
-
-T = TypeVar("T")
 
 # The time spent reading between two full collections: this minimum, or a multiple of the last collection's duration.
 GC_READ_SECONDS_MIN: Final = 0.25
@@ -39,7 +37,7 @@ _SLOW_GC_SECONDS: Final = 0.1
 _SLOW_GC_FACTOR: Final = 1000
 
 
-def run(main: Coroutine[Any, Any, T]) -> T:
+def run[T](main: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine as `asyncio.run` does, but in a `FairEventLoop`."""
     with asyncio.Runner(loop_factory=FairEventLoop) as runner:
         return runner.run(main)

@@ -7,7 +7,7 @@ import socket
 import ssl
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Any, TypeAlias
+from typing import Any
 from weakref import WeakKeyDictionary
 
 import aiohttp
@@ -19,9 +19,9 @@ from trimaran.network.dialing import open_socket
 from trimaran.network.resolver import CachingResolver
 
 # Performs a request's TLS handshake on a connected socket, which it takes over. Raises `OSError`.
-Handshake: TypeAlias = Callable[[socket.socket], Awaitable[ResponseHandler]]
+type Handshake = Callable[[socket.socket], Awaitable[ResponseHandler]]
 # Opens a socket for a request, and returns the result of the handshake. It may try several. Raises `OSError`.
-Dial: TypeAlias = Callable[[aiohttp.ClientRequest, Handshake], Awaitable[ResponseHandler]]
+type Dial = Callable[[aiohttp.ClientRequest, Handshake], Awaitable[ResponseHandler]]
 
 
 def tracker_dialer() -> Dial:

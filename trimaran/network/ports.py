@@ -29,6 +29,6 @@ def _is_free(port: int) -> bool:
             allow_rebinding(attempt)
             try:
                 attempt.bind((host, port))
-            except (OSError, OverflowError):
+            except OSError, OverflowError:
                 return False
     return True

@@ -36,7 +36,7 @@ def proxy_for(host: str) -> URL | None:
     try:
         url = URL(text if "://" in text else f"http://{text}")
         return url.with_scheme(_SCHEMES[url.scheme]).with_port(url.port or _SOCKS_PORT)
-    except (ValueError, KeyError):
+    except ValueError, KeyError:
         raise ProxyFailedError("HTTPS_PROXY must be like http://HOST:PORT or socks5://HOST:PORT") from None
 
 

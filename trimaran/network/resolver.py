@@ -6,12 +6,12 @@ import asyncio
 import socket
 from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from trimaran.network.addresses import is_ip_address
 
 # Returns the IP addresses of a host, of which there is at least one. Raises `OSError`.
-Resolver: TypeAlias = Callable[[str], Awaitable[list[str]]]
+type Resolver = Callable[[str], Awaitable[list[str]]]
 
 ADDRESSES_PER_FAMILY_MAX: Final = 4  # Each address that does not respond keeps a socket open.
 CACHE_SECONDS: Final = 10.0

@@ -17,9 +17,7 @@ import types
 from collections import deque
 from collections.abc import Callable, Coroutine, Generator, Hashable
 from dataclasses import dataclass, field
-from typing import Any, Final, TypeVar
-
-T = TypeVar("T")
+from typing import Any, Final
 
 SLICE_SECONDS: Final = 0.004  # The longest run time per caller in one iteration of the event loop.
 _WAKEUPS_MAX: Final = 32  # The waiting handlers of one caller that are woken per iteration.
@@ -49,7 +47,7 @@ class TimeSlices:
         self._accounts: dict[Hashable, _Account] = {}  # Only the callers that have just run or are waiting.
 
     @types.coroutine
-    def run(self, caller: Hashable, handler: Coroutine[Any, Any, T]) -> Generator[Any, None, T]:
+    def run[T](self, caller: Hashable, handler: Coroutine[Any, Any, T]) -> Generator[Any, None, T]:
         """Await `handler`, and charge each of its steps (the code between two suspensions) to `caller`."""
         # This loop does what `await handler` would do (PEP 380), with a wait and a measurement around each
         # step. An exception that the task throws into this generator, such as a cancellation, is kept in
@@ -76,7 +74,7 @@ class TimeSlices:
             except BaseException as interruption:
                 error = interruption
 
-    def _wait_for_slice(self, caller: Hashable) -> Generator[Any, None, None]:
+    def _wait_for_slice(self, caller: Hashable) -> Generator[Any]:
         """Wait until the caller has time left. Does not suspend if it has time and no handler is queued."""
         account = self._account(caller)
         must_wait = bool(account.waiting)  # Do not overtake the caller's queued handlers.

@@ -29,7 +29,7 @@ def session_variables() -> dict[str, str]:
     command = ["systemctl", "--user", "show-environment"]
     try:
         shown = subprocess.run(command, capture_output=True, timeout=_SYSTEMCTL_SECONDS_MAX, check=True)  # noqa: S603
-    except (OSError, subprocess.SubprocessError):
+    except OSError, subprocess.SubprocessError:
         return {}
     assignments = (os.fsdecode(line).partition("=") for line in shown.stdout.splitlines())
     # A value with special characters is quoted as $'...'. The variables that locate the desktop have none.

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import sys
-from typing import Final, Literal, TypeAlias
+from typing import Final, Literal
 
 from trimaran.errors import usage_error
 
-Feature: TypeAlias = Literal["demo", "hooks", "replicas", "servers", "torrents"]
+type Feature = Literal["demo", "hooks", "replicas", "servers", "torrents"]
 
 _ALTERNATIVES: Final[dict[Feature, tuple[str, str]]] = {
     "demo": ("The demo", "Run it on Linux."),

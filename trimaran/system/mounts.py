@@ -36,8 +36,7 @@ def storage_id(path: str) -> str:
     mount, _ = _mount_of(path)
     if mount is None:
         point = next(filter(os.path.ismount, (Path(path), *Path(path).parents)), Path(path))
-        # Python 3.12 has widened the serial number of a volume.
-        return str(int(file_system_id(point)) & 0xFFFFFFFF if sys.platform == "win32" else point)
+        return file_system_id(point) if sys.platform == "win32" else str(point)
     disk = mount.source
     if disk.startswith("/dev/"):  # Such names depend on the order of detection.
         disk = file_system_id(Path(mount.point))

@@ -38,7 +38,7 @@ def run_menu(dispatch: Dispatch) -> int:
     with closing(MenuSession()) as background, _orderly_exit():
         try:
             _loop(console, background, dispatch)
-        except (KeyboardInterrupt, EOFError):
+        except KeyboardInterrupt, EOFError:
             console.print()
     return 0
 

@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 import msgspec
 
@@ -33,7 +32,6 @@ from trimaran.structs import convert_struct
 
 log = logging.getLogger("cluster.operators")
 
-_Result = TypeVar("_Result")
 
 # The body fields that are copied to the audit log, in addition to all path parameters. The names apply to
 # every operator route, and the log is replicated, so never add a field that can contain a secret.
@@ -80,9 +78,9 @@ async def _identify_operator(service: Service, request: Request) -> Operator:
     raise ProblemError(kinds.OPERATORS_ONLY, "This needs an operator's client certificate.")
 
 
-async def run_audited(
-    handle: Callable[[], Awaitable[_Result]], service: Service, request: Request
-) -> _Result:
+async def run_audited[ResultT, Result](
+    handle: Callable[[], Awaitable[ResultT]], service: Service, request: Request
+) -> ResultT:
     """Run an operator's handler with write-ahead audit logging.
 
     The request is recorded before the handler runs, so that no action goes unrecorded, and the outcome is

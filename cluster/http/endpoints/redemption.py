@@ -153,7 +153,7 @@ async def check_node_addresses(
             async with asyncio.timeout(ADDRESS_CHECK_SECONDS):
                 with await open_directly(*host_and_port(f"https://{address}"), resolve_untrusted) as opened:
                     return await receive_exactly(opened, len(args.nonce)) == args.nonce.encode()
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return False
 
     results = await asyncio.gather(*map(is_reached, args.addresses))

@@ -202,7 +202,7 @@ def issued_by(certificate: x509.Certificate, authority: x509.Certificate) -> boo
     """Return whether `authority` signed the certificate directly, not through an intermediate CA."""
     try:
         certificate.verify_directly_issued_by(authority)
-    except (ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm):
+    except ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm:
         return False
     return True
 

@@ -17,7 +17,7 @@ import shutil
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, TypeAlias
+from typing import Any
 
 from cluster.api.certificates import CertificateError, key_fingerprint, load_certificate, parse_certificate
 from cluster.api.snapshot_file import SnapshotDescription
@@ -42,7 +42,7 @@ from trimaran.hints import command_line
 from trimaran.wall_clock import unix_ms
 
 # Receives the loaded state before anything is written. It may revoke access in it, or raise an error to abort.
-Review: TypeAlias = Callable[[SavedState], None]
+type Review = Callable[[SavedState], None]
 
 _FIRST_INDEX = 2
 """The lowest index at which a restored log starts.

@@ -24,7 +24,7 @@ def unseal(sealed: str, passphrase: str) -> bytes:
     salt, _, encrypted = sealed.partition(".")
     try:
         return _cipher(passphrase, urlsafe_b64decode(salt)).decrypt(encrypted.encode())
-    except (InvalidToken, ValueError):
+    except InvalidToken, ValueError:
         raise ConfigError("the passphrase does not decrypt the CA key in this snapshot") from None
 
 

@@ -11,12 +11,12 @@ other than the successor wins, the outcome is still `done`.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from cluster.raft.algorithm.state import RaftState
 from cluster.raft.messages import TimeoutNow
 
-OnOutcome: TypeAlias = Callable[[str, str], None]
+type OnOutcome = Callable[[str, str], None]
 """A callback that receives the outcome of an operator's request, and a message.
 
 The outcome is `done`, `refused` (no effect), `busy` (no effect; retry shortly) or `unknown` (may or may not

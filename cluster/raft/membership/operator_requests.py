@@ -69,7 +69,7 @@ class OperatorRequests:
             return
         try:
             self._execute(m.action, m.argument, state.runtime.now() + m.deadline_seconds, response)
-        except (msgspec.DecodeError, UnicodeDecodeError):
+        except msgspec.DecodeError, UnicodeDecodeError:
             response("refused", "The request is malformed. Nothing was changed.")
 
     def on_response(self, _node_id: str, m: ControlResponse) -> None:

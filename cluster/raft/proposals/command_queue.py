@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from cluster.consensus import ProposalOutcome
 
-OnOutcome: TypeAlias = Callable[[ProposalOutcome], None]
+type OnOutcome = Callable[[ProposalOutcome], None]
 
 
 class QueuedCommand(NamedTuple):

@@ -83,7 +83,7 @@ class SnapshotInstallation:
         try:
             if m.offset == receiver.offset and m.data:
                 receiver.feed(m.offset, m.data)
-        except (DiskFullError, ValueError):
+        except DiskFullError, ValueError:
             self._abort_receiving()  # The leader resends the chunk, and the transfer starts over.
             return
         self._acknowledge(node_id, m, receiver.offset)

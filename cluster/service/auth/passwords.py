@@ -8,7 +8,7 @@ import secrets
 from collections import OrderedDict
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from typing import Final, TypeVar
+from typing import Final
 
 from argon2 import PasswordHasher, Type
 from argon2.exceptions import Argon2Error, InvalidHashError
@@ -18,7 +18,6 @@ from cluster.service.problems import ProblemError
 from cluster.service.rate_limits import Pool
 from cluster.service.settings import ServiceSettings
 
-_R = TypeVar("_R")
 _WINDOWS_MAX: Final = 100_000
 # An account with fewer failures than this may still log in from a throttled address.
 _FEW_FAILURES: Final = 3
@@ -74,13 +73,13 @@ class Passwords:
         def work() -> bool:
             try:
                 return self._hasher.verify(password_hash or self._dummy_hash, password) and exists
-            except (Argon2Error, InvalidHashError):
+            except Argon2Error, InvalidHashError:
                 return False
 
         with self._queue.reserve(owner, {}):
             return await self._run(work)
 
-    async def _run(self, work: Callable[[], _R]) -> _R:
+    async def _run[R](self, work: Callable[[], R]) -> R:
         return await asyncio.get_running_loop().run_in_executor(self._executor, work)
 
     def close(self) -> None:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
+from itertools import batched
 from typing import Final
 
 from cluster.api import problems as kinds
@@ -20,7 +21,6 @@ from cluster.service.settings import ServiceSettings
 from state_machine.commands import AnyCommand, ExpirePeers, PutKeyPeer, RemoveKeyPeers
 from state_machine.machine import StateMachine
 from state_machine.rules.devices.access_keys import eviction_candidates, is_due_for_deletion
-from trimaran.batching import batched
 
 PEER_DELETION_SECONDS: Final = 30.0  # The interval between rounds that delete offline peers.
 _DELETIONS_PER_COMMAND_MAX: Final = 256

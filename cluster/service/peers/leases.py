@@ -15,12 +15,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
+from itertools import batched
 from typing import Final
 
 from msgspec import Struct
 
 from state_machine.commands import ExpirePeers, RenewPeers
-from trimaran.batching import batched
 
 PEERS_PER_COMMAND_MAX: Final = 8_192
 # Smaller than a renewal batch, because an expiry also updates the peer's row.

@@ -31,7 +31,7 @@ import socket
 from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
-from typing import Final, TypeAlias
+from typing import Final
 
 from cluster.api import problems as kinds
 from cluster.api import types as t
@@ -67,7 +67,7 @@ _TLS_HANDSHAKE: Final = b"\x16"
 # Matches a TLS server_name extension (RFC 6066, section 3) that holds a peer id or a ticket.
 _PEER_NAME: Final = re.compile(rb"\x00\x00\x00\x39\x00\x37\x00\x00\x34([a-z2-7]{52})")
 
-_Circuit: TypeAlias = "asyncio.Task[None]"
+type _Circuit = asyncio.Task[None]
 
 
 class _UserQuota:

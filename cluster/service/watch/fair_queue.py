@@ -6,12 +6,9 @@ Users, including access keys, are grouped by quota owner. Do not call `add` whil
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Generic, TypeVar
-
-T = TypeVar("T")
 
 
-class FairQueue(Generic[T]):
+class FairQueue[T]:
     """A two-level round-robin queue. Owners take turns, and so do the users of each owner.
 
     A turn yields all items of that owner or user. The items of one user are in FIFO order.

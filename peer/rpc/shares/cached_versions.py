@@ -7,7 +7,6 @@ import logging
 import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import TypeVar
 
 from cluster.api import types as t
 from cluster.client.errors import TrackerError
@@ -27,8 +26,6 @@ from trimaran.tasks import finish_in_thread
 from trimaran.version_cache import PROTECTED_SECONDS, StoredVersion, VersionCache
 
 log = logging.getLogger("trimaran.peer.cache")
-
-T = TypeVar("T")
 
 
 @handles(Cache._serve)
@@ -66,7 +63,7 @@ async def fetch(
 ) -> str:
     engine, root = await host.engine(), Path(directory) if directory else host.home.default_cache
 
-    async def look(read: Callable[[], T]) -> T:
+    async def look[T](read: Callable[[], T]) -> T:
         """Read the cache in one thread at a time, so that calls cannot fill the pool while its disk hangs."""
         async with engine.lock(("cache lookup", root)):
             return await finish_in_thread(read)

@@ -234,7 +234,7 @@ async def publish_saves(
             async with asyncio.timeout(seconds_max):
                 patience_seconds = engine.timings.link_wait_seconds
                 report = await settle(engine, folder, only_saves=True, patience_seconds=patience_seconds)
-        except (TimeoutError, OSError, NotFoundError):
+        except TimeoutError, OSError, NotFoundError:
             report = await engine.sync.reports.folder_report(folder)
             if not _unpublished(report):
                 return f"{folder.path} could not be checked for unpublished changes."

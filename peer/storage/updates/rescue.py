@@ -9,7 +9,6 @@ import os
 import stat
 from collections.abc import Callable, Container, Iterable
 from contextlib import suppress
-from typing import TypeAlias
 
 from msgspec.structs import replace
 
@@ -44,7 +43,7 @@ from trimaran.system.entries import (
 )
 
 # `make_conflict_copy`, bound to a label and to the names that are taken.
-SetAside: TypeAlias = Callable[[DirEntryRef, int, str], str]
+type SetAside = Callable[[DirEntryRef, int, str], str]
 
 
 def discard_assembled_tree(copy: WorkingCopy, store: Store, now: float) -> None:

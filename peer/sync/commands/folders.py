@@ -9,7 +9,7 @@ from collections.abc import Collection
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Final, Literal, NamedTuple, TypeAlias
+from typing import Final, Literal, NamedTuple
 
 from msgspec.structs import replace
 
@@ -53,7 +53,7 @@ log = logging.getLogger("trimaran.peer.sync")
 LINK_POLL_SECONDS: Final = 2.0
 # What becomes of the files that were deleted while a folder did not publish: they are downloaded again, become a
 # question, or are deleted for the group.
-DeletionPolicy: TypeAlias = Literal["download", "ask", "publish"]
+type DeletionPolicy = Literal["download", "ask", "publish"]
 
 
 class AddedFolder(NamedTuple):

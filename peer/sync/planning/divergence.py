@@ -28,7 +28,7 @@ Stamps and lineages are claims of editors. False ones can only select among the 
 from __future__ import annotations
 
 from datetime import datetime
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -73,7 +73,7 @@ class Side(NamedTuple):
         return self._replace(manifest=Manifest.of("folder", [entry]))
 
 
-Survivors: TypeAlias = dict[str, list[tuple[Entry, Side]]]  # The result of `surviving_entries`, by path.
+type Survivors = dict[str, list[tuple[Entry, Side]]]  # The result of `surviving_entries`, by path.
 
 
 def surviving_entries(path: str, ours: Side, theirs: Side) -> list[tuple[Entry, Side]]:

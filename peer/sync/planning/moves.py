@@ -8,14 +8,13 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Hashable, Iterator, Mapping
-from typing import TypeAlias
 
 from peer.paths import base_name, conflict_copy_path, covering_path, parent_of
 
 # Maps the path of each file to its identity, such as its hash, and the path of each directory to None.
-Identities: TypeAlias = Mapping[str, Hashable | None]
+type Identities = Mapping[str, Hashable | None]
 # Maps the old path of each moved entry to its new path, or to None if the move is ambiguous.
-Moves: TypeAlias = Mapping[str, str | None]
+type Moves = Mapping[str, str | None]
 
 
 def detect_moves(removed: Identities, added: Identities) -> Moves:

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Collection, Container, Iterable, Iterator, Mapping
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -40,7 +40,7 @@ from peer.sync.planning.divergence import origin_stamp
 from peer.sync.planning.moves import Moves, destination_of
 
 # The entries of a version by path, including every directory, as `target_entries` returns them.
-Tree: TypeAlias = Mapping[str, TargetEntry]
+type Tree = Mapping[str, TargetEntry]
 
 
 def apply_changes(

@@ -18,7 +18,7 @@ from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -42,7 +42,7 @@ from trimaran.tasks import KeyedLocks, TaskSet, assert_on_event_loop, finish_in_
 log = logging.getLogger("trimaran.peer.sync")
 
 
-HeldPaths: TypeAlias = Mapping[LiveCopy, Mapping[str, PathIssue]]
+type HeldPaths = Mapping[LiveCopy, Mapping[str, PathIssue]]
 
 
 class _Listing(NamedTuple):

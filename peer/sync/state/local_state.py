@@ -9,7 +9,7 @@ from __future__ import annotations
 import math
 from collections.abc import Collection, Container, Iterable
 from dataclasses import dataclass, field
-from typing import Final, TypeAlias, TypeVar
+from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -22,10 +22,9 @@ from peer.storage.tree_walk import ScannedFile
 from peer.sync.planning.situation import DiskState, Presence
 from trimaran.tasks import assert_on_event_loop
 
-T = TypeVar("T")
 # What is now at a changed path: a file or link, `FOLDER_ROW` for a directory, or None if it was deleted.
 # Modes that do not publish use None for every change.
-Change: TypeAlias = ScannedFile | Row | None
+type Change = ScannedFile | Row | None
 # The fields of `Observation` that a partial scan fills in only for its own subtrees.
 _BY_PATH: Final = (
     "modified",
@@ -89,7 +88,7 @@ class Observation(Struct):
         if subtrees is None:
             return Observation()
 
-        def remainder(found: dict[str, T]) -> dict[str, T]:
+        def remainder[T](found: dict[str, T]) -> dict[str, T]:
             return {path: value for path, value in found.items() if not covering_path(path, subtrees)}
 
         return replace(self, **{name: remainder(getattr(self, name)) for name in _BY_PATH})

@@ -85,7 +85,9 @@ def test_header_cannot_select_the_algorithm() -> None:
         mac = base64.urlsafe_b64encode(hmac.new(public, forged.encode(), hashlib.sha256).digest())
         for end in ("", signature, mac.rstrip(b"=").decode()):
             assert fault(f"{forged}.{end}") in (TokenFault.ALGORITHM, TokenFault.MALFORMED)
-    confused = jwt.encode({"aud": "pieces"}, public, algorithm="HS256", headers={"kid": "n1-a"})
+    confused = jwt.encode(
+        {"aud": "pieces"}, jwt.Key.load(public, "HS256"), algorithm="HS256", headers={"kid": "n1-a"}
+    )
     assert fault(confused) is TokenFault.ALGORITHM
     assert fault(f"{part({'alg': 'EdDSA'})}.{payload}.{signature}") is TokenFault.KEY_UNKNOWN
     assert fault(f"{part({'alg': 'EdDSA', 'kid': ['n1-a']})}.{payload}.{signature}") in (

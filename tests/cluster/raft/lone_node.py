@@ -74,7 +74,7 @@ class LoneNode:
         for number in range(2, self.size + 1):
             self.connect(f"n{number}")
 
-    def _connections(self, events: ConnectionEvents) -> "LoneNode":
+    def _connections(self, events: ConnectionEvents) -> LoneNode:
         return self
 
     def send(self, node_id: str, message: Message) -> bool:

@@ -29,7 +29,7 @@ def entry(path: str, content: str) -> Entry:
 
 
 def version(tree: Tree, parent: Side | None = None, stamp: int = 0) -> Side:
-    manifest = Manifest.of("folder", map(entry, tree, tree.values()))
+    manifest = Manifest.of("folder", map(entry, tree, tree.values(), strict=False))
     if parent is None:
         return Side(manifest, Lineage(), "ana-2026-01-01")
     lineage = next_lineage(0, Lineage(((0, stamp - 1),)), [parent.lineage])

@@ -9,8 +9,6 @@ from trimaran.network.abort import abort
 
 
 def test_aborting_a_lost_tls_connection_does_not_raise() -> None:
-    """`transport.abort()` raises here in Python 3.11.2, but not in later versions."""
-
     async def lost() -> None:
         abort(sslproto._SSLProtocolTransport(asyncio.get_running_loop(), None))
 

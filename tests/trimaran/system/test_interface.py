@@ -39,7 +39,7 @@ def definitions_in(statements: list[ast.stmt]) -> dict[str, ast.stmt]:
         match statement:
             case ast.FunctionDef(name=name) | ast.AsyncFunctionDef(name=name) | ast.ClassDef(name=name):
                 found[name] = statement
-            case ast.AnnAssign(target=ast.Name(id=name)):
+            case ast.AnnAssign(target=ast.Name(id=name)) | ast.TypeAlias(name=ast.Name(id=name)):
                 found[name] = statement
             case ast.Assign(targets=targets, value=ast.Name(id=original)) if original in found:
                 found |= {ast.unparse(target): found[original] for target in targets}

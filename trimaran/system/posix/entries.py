@@ -16,7 +16,7 @@ import sys
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, suppress
 from pathlib import Path
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 assert sys.platform != "win32"
 
@@ -35,7 +35,7 @@ PROCESS_UMASK: Final = os.umask(0o077)
 os.umask(PROCESS_UMASK)
 
 
-ListedEntry: TypeAlias = "os.DirEntry[str]"
+type ListedEntry = os.DirEntry[str]
 
 
 class DirEntryRef(NamedTuple):

@@ -28,7 +28,7 @@ def foreign_owner(path: Path) -> str | None:
         reject_planted_path(path)
         existing = _nearest_existing(path)
         status = existing.stat()
-    except (OSError, UsageError):
+    except OSError, UsageError:
         return None
     if is_owned_by_user(status, existing if existing.is_dir() else existing.parent):
         return None

@@ -72,7 +72,7 @@ def raise_descriptor_limit(wanted: int) -> None:
     while soft < wanted:
         try:
             resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
-        except (OSError, ValueError):  # On macOS, the real maximum is below the reported hard limit.
+        except OSError, ValueError:  # On macOS, the real maximum is below the reported hard limit.
             wanted //= 2
         else:
             return

@@ -12,7 +12,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 assert sys.platform == "win32"
 
@@ -20,8 +20,6 @@ import msvcrt
 from ctypes.wintypes import BOOL, DWORD, HANDLE, LONG, LPCWSTR, LPVOID, LPWSTR, USHORT
 
 from trimaran.system.windows import rules
-
-T = TypeVar("T")
 
 # Access rights.
 READ: Final = 0x80000000
@@ -319,7 +317,7 @@ def unlock_range(descriptor: int, start: int, size_bytes: int) -> None:
     _unlock(handle_of(descriptor), 0, size_bytes, 0, at_offset(start))
 
 
-def retrying(operation: Callable[[], T]) -> T:
+def retrying[T](operation: Callable[[], T]) -> T:
     """Run an operation, and repeat it for a moment while another program has the entry open."""
     for pause_seconds in _RETRY_PAUSES_SECONDS:
         try:

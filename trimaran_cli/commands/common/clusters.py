@@ -1,7 +1,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TypeVar
 
 import msgspec
 
@@ -12,10 +11,8 @@ from trimaran.home import nested_homes
 from trimaran_cli.common_options import CommonOptions
 from trimaran_cli.output import Output
 
-R = TypeVar("R")
 
-
-def show_each_cluster(
+def show_each_cluster[R](
     common: CommonOptions, read: Callable[[Client], R], show: Callable[[Output, R], None]
 ) -> int:
     """Call `read` and `show` for each cluster of the home, continuing after errors. Return the first error's exit code.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Sequence
-from typing import Final, TypeVar
+from typing import Final
 
 from trimaran.errors import TrimaranError
 from trimaran.formatting import format_names
@@ -14,12 +14,10 @@ from trimaran_cli.progress import ProgressDisplay
 
 from .prompts import confirm
 
-R = TypeVar("R")
-
 NAMES_SHOWN: Final = 20
 
 
-def confirm_last_copy(
+def confirm_last_copy[R](
     out: Output, call: Callable[[bool, OnProgress | None], R], question: str, *, yes: bool
 ) -> R:
     """Run `call(force, on_progress)`, and after the error `last-copy` ask whether to force it. `yes` skips the check.

@@ -2,15 +2,12 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable
-from typing import TypeVar
 
 from trimaran.errors import TrimaranError, UsageError, usage_error
 from trimaran.formatting import printable
 from trimaran.hints import DEVICE_INVITE_HINT
 from trimaran_cli.common_options import login_name
 from trimaran_cli.signals import while_typing
-
-R = TypeVar("R")
 
 
 def confirm(question: str, *, yes: bool) -> None:
@@ -46,7 +43,7 @@ def ask_text(prompt: str) -> str:
     return line.strip()
 
 
-def prompt_for_name_if_needed(name: str | None, call: Callable[[str | None], R]) -> R:
+def prompt_for_name_if_needed[R](name: str | None, call: Callable[[str | None], R]) -> R:
     """Run a call that may create an account, and prompt for a user name if it is missing or taken.
 
     `call` first gets `name`, which is None if the user gave none. It raises the code `name-needed` if it must

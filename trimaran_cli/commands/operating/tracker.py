@@ -251,5 +251,5 @@ def _read_invite(file: str) -> str:
         ) from error
     try:
         return str(orjson.loads(text)["link"])
-    except (orjson.JSONDecodeError, KeyError, TypeError):
+    except orjson.JSONDecodeError, KeyError, TypeError:
         return text

@@ -222,7 +222,7 @@ async def _check_addresses(status: ClusterStatus) -> Finding:
         try:
             async with asyncio.timeout(_CONNECT_SECONDS):
                 _, writer = await asyncio.open_connection(address.host, address.port)
-        except (OSError, TimeoutError):
+        except OSError, TimeoutError:
             return True
         writer.transport.abort()
         return False

@@ -422,7 +422,7 @@ async def test_gigabyte_of_zeros_is_not_buffered(world: World) -> None:
         for _ in range(1024):
             writer.write(block)
             await writer.drain()
-    except (ConnectionError, OSError):
+    except ConnectionError, OSError:
         pass
     writer.close()
     assert resource.getrusage(resource.RUSAGE_SELF).ru_maxrss - before < 50_000
