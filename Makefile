@@ -138,7 +138,7 @@ $(VENV)/.installed: requirements.lock pyproject.toml
 
 # Playwright, libtorrent, pandas, pyarrow and Dask. If they cannot be installed, their tests are skipped.
 $(VENV)/.test-tools: requirements-test-tools.lock $(VENV)/.installed
-	@$(INSTALL_PACKAGES) -r $< && touch $@ || \
+	@$(INSTALL_PACKAGES) -r $< && $(BIN)/python -m testkit.network.libtorrent_python && touch $@ || \
 		echo "The test tools cannot be installed, so the web UI, BitTorrent, pandas and Dask are not tested."
 
 $(VENV)/.docs: requirements-docs.lock $(VENV)/.installed

@@ -8,23 +8,38 @@ from __future__ import annotations
 import os
 import shutil
 import socket
-import sys
+import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
-from importlib.util import find_spec
 from pathlib import Path
+from typing import Final
 
+from testkit.network.libtorrent_python import dht_command, libtorrent_command, missing_libtorrent
 from testkit.network.ports import free_ports
 from testkit.network_namespaces import Host
 from testkit.processes import Process, wait_until
 
+_DESCRIBE: Final = """
+import os, sys, libtorrent
+path, torrent, piece_bytes = sys.argv[1], sys.argv[2], int(sys.argv[3])
+creator = libtorrent.create_torrent(libtorrent.list_files(path), piece_bytes, libtorrent.create_torrent.v1_only)
+libtorrent.set_piece_hashes(creator, os.path.dirname(path))
+with open(torrent, "wb") as file:
+    file.write(libtorrent.bencode(creator.generate()))
+print(libtorrent.make_magnet_uri(libtorrent.load_torrent_file(torrent)))
+"""
+
 
 def missing() -> str:
     """Return the reason why BitTorrent tests cannot run on this machine, or "" if they can."""
-    if find_spec("libtorrent") is None:
-        return "libtorrent is not installed; `make test-slow` installs it"
-    return "" if shutil.which("aria2c") else "aria2 is not installed"
+    return missing_libtorrent() or ("" if shutil.which("aria2c") else "aria2 is not installed")
+
+
+def create_torrent(path: Path, torrent: Path, piece_bytes: int = 0) -> str:
+    """Write the torrent file of a file or folder, and return its magnet link."""
+    command = [*libtorrent_command("-c", _DESCRIBE), str(path), str(torrent), str(piece_bytes)]
+    return subprocess.check_output(command, text=True).strip()
 
 
 @dataclass(frozen=True)
@@ -66,16 +81,9 @@ class Aria2:
         return False
 
     def _describe(self, path: Path) -> Seeded:
-        import libtorrent
-
-        creator = libtorrent.create_torrent(
-            libtorrent.list_files(str(path)), 0, libtorrent.create_torrent.v1_only
-        )
-        libtorrent.set_piece_hashes(creator, str(path.parent))
         torrent = path.parent.with_suffix(".torrents") / f"{path.name}.torrent"
         torrent.parent.mkdir(exist_ok=True)
-        torrent.write_bytes(libtorrent.bencode(creator.generate()))
-        magnet = libtorrent.make_magnet_uri(libtorrent.load_torrent_file(str(torrent)))
+        magnet = create_torrent(path, torrent)
         return Seeded(f"{magnet}&x.pe=127.0.0.1:{self.port}", torrent)
 
 
@@ -83,16 +91,7 @@ class Aria2:
 def private_dht(host: Host, log: Path, count: int = 20) -> Iterator[tuple[Process, int]]:
     """Run a private DHT of `count` nodes. Yields its process and the port of one node."""
     ports = free_ports(count)
-    command = [
-        sys.executable,
-        "-W",
-        "ignore",
-        "-m",
-        "testkit.network.dht_nodes",
-        host.address,
-        *map(str, ports),
-    ]
-    nodes = Process(command, log, prefix=host.prefix)
+    nodes = Process(dht_command(host.address, ports), log, prefix=host.prefix)
     try:
         wait_until(lambda: "ready" in nodes.output(), 60, "the nodes know each other", [nodes])
         yield nodes, ports[0]

@@ -2,29 +2,16 @@
 
 from __future__ import annotations
 
-import os
-import subprocess
-import sys
 import time
 from pathlib import Path
 
 from benchmarks.contenders.contender import Contender, Run
+from testkit.network.libtorrent_python import libtorrent_command, missing_libtorrent
 from testkit.network.ports import free_ports
 from testkit.processes import Process, wait_until
+from testkit.torrents import create_torrent
 
 NODE = Path(__file__).with_name("libtorrent_node.py")
-# libtorrent has no wheels for the newest Python. Its work is done in C++, so any other interpreter will do.
-PYTHON = os.environ.get("BENCHMARK_LIBTORRENT_PYTHON", sys.executable)
-MAKE_TORRENT_SCRIPT = """
-import sys, libtorrent as lt
-source, out, piece = sys.argv[1], sys.argv[2], int(sys.argv[3])
-import os
-files = lt.file_storage()
-lt.add_files(files, source)
-torrent = lt.create_torrent(files, piece, 64)
-lt.set_piece_hashes(torrent, os.path.dirname(source))
-open(out, 'wb').write(lt.bencode(torrent.generate()))
-"""
 
 
 def piece_bytes(size_bytes: int) -> int:
@@ -32,26 +19,17 @@ def piece_bytes(size_bytes: int) -> int:
     return 1 << 20 if size_bytes >= 200 << 20 else 1 << 18
 
 
-def make_torrent(source: Path, out: Path, piece: int) -> None:
-    subprocess.run(
-        [PYTHON, "-W", "ignore", "-c", MAKE_TORRENT_SCRIPT, str(source), str(out), str(piece)],
-        check=True,
-        capture_output=True,
-    )
-
-
 class Libtorrent(Contender):
     name = "libtorrent"
 
     @staticmethod
     def missing() -> str | None:
-        probe = subprocess.run([PYTHON, "-c", "import libtorrent"], capture_output=True, check=False)
-        return "libtorrent is not installed; set BENCHMARK_LIBTORRENT_PYTHON" if probe.returncode else None
+        return missing_libtorrent() or None
 
     def start(self) -> None:
         work = self.work
         torrent = work.folder / "it.torrent"
-        make_torrent(work.source, torrent, piece_bytes(work.size_bytes))
+        create_torrent(work.source, torrent, piece_bytes(work.size_bytes))
         hosts = [*work.seeders, *work.leechers]
         ports = free_ports(len(hosts))
         addresses = [f"{host.address}:{port}" for host, port in zip(hosts, ports, strict=True)]
@@ -68,7 +46,7 @@ class Libtorrent(Contender):
             reachable = [proxied_seeder, *addresses[1:]] if proxied_seeder else addresses
             others = ",".join(address for index, address in enumerate(reachable) if index != number)
             command = [
-                PYTHON, "-W", "ignore", str(NODE), "seed" if seeding else "leech", str(torrent), str(folder),
+                *libtorrent_command(str(NODE)), "seed" if seeding else "leech", str(torrent), str(folder),
                 addresses[number], others, str(self._go), str(done),
             ]  # fmt: skip
             self.processes.append(Process(command, work.folder / f"node-{number}.log", prefix=host.prefix))

@@ -1,10 +1,4 @@
-"""The subprocess that downloads one magnet link or torrent file with libtorrent.
-
-It runs as `python -m peer.torrent.downloader`, reads one `Download` request from stdin, and writes progress
-and the result to stdout. It exits when stdin closes, which also happens if the parent is killed.
-
-libtorrent parses untrusted network input in native code. Running it in a subprocess lets the parent survive
-and report a crash.
+"""Downloads one magnet link or torrent file.
 
 Data is staged in a hidden folder next to the target. No resume data is kept: after an interruption,
 libtorrent rehashes the existing files.
@@ -15,64 +9,175 @@ The torrent chooses the target's name, so `reject_homes` keeps it from writing i
 
 from __future__ import annotations
 
+import asyncio
 import errno
 import math
 import os
-import sys
 import time
-import traceback
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
 from pathlib import Path
-from threading import Event, Thread
+from types import NoneType
 from typing import Any, Final
-
-import libtorrent
-import msgspec
 
 from peer.errors import system_error
 from peer.paths import staging_name
 from peer.storage.unsafe_paths import reject_homes, reject_unsafe_target
-from peer.torrent.messages import Complete, Crashed, Download, Failed, Response, Running
-from trimaran.errors import ConflictError, ErrorDocument, TrimaranError, UsageError
+from peer.torrent.process import SessionProcess, session_process
+from trimaran.errors import ConflictError, TrimaranError, UsageError
 from trimaran.network.proxy import proxy_for
-from trimaran.reports import Progress, State, TorrentResult
+from trimaran.reports import OnProgress, Progress, State, TorrentResult
+from trimaran.structs import FrozenStruct
 from trimaran.system.durable_files import sync_data, sync_folder
 from trimaran.system.entries import Tree, open_folder, pinned_path, remove_tree, rename_new
 from trimaran.system.files import file_status, open_regular_file
 from trimaran.system.ownership import is_owned_by_user, make_own_folder
+from trimaran.tasks import finish_in_thread
 
 REPORT_SECONDS: Final = 0.25
 # The DHT reveals to many nodes who downloads what, so it is a fallback for when trackers and explicit peers
 # yield no connection.
 DHT_AFTER_SECONDS: Final = 10.0
 
-# uTP is disabled: it was slower than TCP, and transferred nothing with Transmission. No router port is
-# mapped.
-SETTINGS: Final[dict[str, Any]] = {
-    "alert_mask": libtorrent.alert.category_t.error_notification,
-    "allow_multiple_connections_per_ip": True,
-    "enable_dht": False,
-    "enable_incoming_utp": False,
-    "enable_lsd": False,
-    "enable_natpmp": False,
-    "enable_outgoing_utp": False,
-    "enable_upnp": False,
-    "ignore_limits_on_local_network": False,
-    "listen_interfaces": "",
-    "stop_tracker_timeout": 1,
-}
-_STATES: Final = libtorrent.torrent_status.states
-_CHECKING: Final = (_STATES.checking_files, _STATES.checking_resume_data, _STATES.queued_for_checking)
+
+class Download(FrozenStruct):
+    """The request. `source` is a magnet link, or the path of a torrent file."""
+
+    source: str
+    name: str  # The name that progress reports show.
+    folder: Path
+    home: Path  # The user's Trimaran home, which the download must not write to.
+    down_bytes_per_second: int = 0  # 0 means unlimited.
+    up_bytes_per_second: int = 0
 
 
-def _proxy_settings() -> dict[str, Any]:
-    """Return libtorrent's settings for the proxy. It cannot exempt single hosts. Raises OSError."""
+class _Source(FrozenStruct):
+    problem: str = ""
+    info_hash: str = ""
+    has_sources: bool = False  # It names trackers, peers or web seeds.
+
+
+class _Status(FrozenStruct):
+    has_metadata: bool
+    is_checking: bool
+    is_complete: bool
+    peers: int
+    done_bytes: int
+    size_bytes: int  # It is 0 until the metadata has arrived.
+    received_bytes: int
+    bytes_per_second: int
+
+
+class _Metadata(FrozenStruct):
+    name: str
+    size_bytes: int
+    is_private: bool
+    file_sizes: dict[str, int]
+
+
+async def download(request: Download, on_progress: OnProgress) -> TorrentResult:
+    """Download into a staging folder, and then rename the result into place. Raises `TrimaranError`.
+
+    An existing target is verified and never overwritten. After a cancellation, the next call resumes.
+    """
+    message = "starting libtorrent"  # Its first start downloads it.
+    on_progress(
+        Progress(
+            group="", name=request.name, state=State.WAITING, done_bytes=0, size_bytes=0, message=message
+        )
+    )
+    try:
+        with ExitStack() as pins:  # They outlast the subprocess, which writes through them.
+            async with session_process() as session:
+                return await _Downloader(request, session, on_progress).run(pins)
+    except OSError as error:
+        raise system_error(error) from error
+
+
+@dataclass
+class _Downloader:
+    """Runs one download. Stop the session before moving or deleting staged files, because it may be writing them."""
+
+    _request: Download
+    _session: SessionProcess
+    _on_progress: OnProgress
+    _dht_start_time: float = math.inf  # Monotonic.
+
+    async def run(self, pins: ExitStack) -> TorrentResult:
+        request, session, started_at = self._request, self._session, time.monotonic()
+        source = await session.call(_Source, "read", request.source)
+        if source.problem:
+            raise _invalid(request.source, source.problem)
+        self._dht_start_time = started_at + (DHT_AFTER_SECONDS if source.has_sources else 0.0)
+        staging = request.folder / staging_name(source.info_hash)
+        pinned = await finish_in_thread(pins.enter_context, _pinned_staging(staging))
+        await session.call(NoneType, "start", pinned.as_posix(), _settings(request), False)
+        status = await self._wait(lambda status: status.has_metadata)
+        metadata = await session.call(_Metadata, "metadata")
+        target = request.folder / metadata.name
+        try:
+            await asyncio.to_thread(reject_homes, request.home, target)
+            await asyncio.to_thread(reject_unsafe_target, target)
+        except TrimaranError:
+            await self._discard(staging)
+            raise
+        if metadata.is_private:
+            self._dht_start_time = math.inf  # A private torrent must not use the DHT (BEP 27).
+        if await asyncio.to_thread(os.path.lexists, target):
+            await self._discard(staging)
+            await self._check_existing(target, metadata)
+        else:
+            status = await self._wait(lambda status: status.is_complete)
+            await session.call(NoneType, "stop")
+            await finish_in_thread(_move_into_place, staging, target)
+        return TorrentResult(
+            path=target.as_posix(),
+            size_bytes=metadata.size_bytes,
+            verified=True,
+            seconds=time.monotonic() - started_at,
+            info_hash=source.info_hash,
+            received_bytes=status.received_bytes,
+        )
+
+    async def _wait(self, is_reached: Callable[[_Status], bool]) -> _Status:
+        """Report progress until `is_reached(status)` is true, and return that status."""
+        while not is_reached(status := await self._session.call(_Status, "status")):
+            self._on_progress(_progress(self._request.name, status))
+            if not status.peers and time.monotonic() >= self._dht_start_time:
+                await self._session.call(NoneType, "enable_dht")
+            await asyncio.sleep(REPORT_SECONDS)
+        return status
+
+    async def _discard(self, staging: Path) -> None:
+        await self._session.call(NoneType, "stop")
+        await asyncio.to_thread(remove_tree, staging)
+
+    async def _check_existing(self, target: Path, metadata: _Metadata) -> None:
+        """Verify that an existing target is the complete download. Raises TrimaranError if it is not.
+
+        Sizes are compared first, because libtorrent would create missing files and truncate oversized files.
+        """
+        if await asyncio.to_thread(_file_sizes, target) != metadata.file_sizes:
+            raise _conflict(target)
+        self._dht_start_time = math.inf
+        # Without settings, the session listens on no port.
+        await self._session.call(NoneType, "start", target.parent.as_posix(), {}, True)
+        if not (await self._wait(lambda status: not status.is_checking)).is_complete:
+            raise _conflict(target)
+
+
+def _settings(request: Download) -> dict[str, Any]:
+    """Return libtorrent's settings for a download. It cannot exempt single hosts from the proxy. Raises OSError."""
+    settings = {
+        "listen_interfaces": "0.0.0.0:0,[::]:0",
+        "download_rate_limit": request.down_bytes_per_second,
+        "upload_rate_limit": request.up_bytes_per_second,
+    }
     if (proxy := proxy_for("")) is None:
-        return {}
-    kind = f"{proxy.scheme}_pw" if proxy.user else proxy.scheme
-    return {
-        "proxy_type": int(getattr(libtorrent.proxy_type_t, kind)),
+        return settings
+    return settings | {
+        "proxy_type": f"{proxy.scheme}_pw" if proxy.user else proxy.scheme,
         "proxy_hostname": proxy.host,
         "proxy_port": proxy.port,
         "proxy_username": proxy.user or "",
@@ -80,190 +185,63 @@ def _proxy_settings() -> dict[str, Any]:
     }
 
 
-class Stopped(Exception):
-    """The parent process exited or cancelled the download."""
-
-
-class Downloader:
-    """Runs one download. `report` receives its progress every `REPORT_SECONDS`, and `stop` cancels it.
-
-    After `_close`, `_session` does not exist and its torrent handles are invalid. Close the session before
-    moving or deleting the staged files, because libtorrent may still be writing them.
-    """
-
-    def __init__(self, request: Download, report: Callable[[Running], None], stop: Event) -> None:
-        self._params = _read_source(request.source)
-        self._name = request.name
-        self._folder = Path(request.folder)
-        self._home = Path(request.home)
-        self._report = report
-        self._stop = stop
-        has_other_sources = bool(self._params.trackers or self._params.peers or self._params.url_seeds)
-        self._dht_start_time = time.monotonic() + (DHT_AFTER_SECONDS if has_other_sources else 0.0)
-        hashes = self._params.info_hashes
-        self._info_hash = str(hashes.v1 if hashes.has_v1() else hashes.v2)
-        self._staging = self._folder / staging_name(self._info_hash)
-        self._session = libtorrent.session(
-            SETTINGS
-            | _proxy_settings()
-            | {
-                "listen_interfaces": "0.0.0.0:0,[::]:0",
-                "download_rate_limit": request.down_bytes_per_second,
-                "upload_rate_limit": request.up_bytes_per_second,
-            }
-        )
-
-    def run(self) -> TorrentResult:
-        """Download into the staging folder, then rename the result into place.
-
-        An existing target is verified and never overwritten. Raises TrimaranError, OSError and Stopped.
-        """
-        started_at = time.monotonic()
-        self._folder.mkdir(parents=True, exist_ok=True)
-        make_own_folder(self._staging)
-        torrent = self._add(_pinned_path(self._staging))
-        status = self._wait(torrent, lambda status: status.has_metadata)
-        # Keep the metadata ("torrent info") in the parameters, so that `_check_existing` need not fetch it.
-        self._params.ti = torrent.torrent_file()
-        files = self._params.ti.files()
-        # All paths of a torrent start with its name, which is the single file or the top folder.
-        target = self._folder / Path(files.file_path(0)).parts[0]
-        try:
-            reject_homes(self._home, target)
-            reject_unsafe_target(target)
-        except TrimaranError:
-            self._close()
-            remove_tree(self._staging)
-            raise
-        if self._params.ti.priv():
-            self._dht_start_time = math.inf  # A private torrent must not use the DHT (BEP 27).
-        if os.path.lexists(target):
-            self._close()
-            remove_tree(self._staging)
-            self._check_existing(target, files)
-        else:
-            status = self._wait(torrent, lambda status: status.is_seeding)
-            self._close()
-            _sync(self._staging)
-            try:
-                with Tree(self._staging) as part, Tree(self._folder) as folder:
-                    rename_new(part.at(target.name), folder.at(target.name))
-            except FileExistsError:
-                raise _conflict(target) from None
-            remove_tree(self._staging)
-            sync_folder(self._folder)
-        return TorrentResult(
-            path=target.as_posix(),
-            size_bytes=files.total_size(),
-            verified=True,
-            seconds=time.monotonic() - started_at,
-            info_hash=self._info_hash,
-            received_bytes=status.total_payload_download,
-        )
-
-    def _add(self, folder: Path) -> Any:
-        """Start the torrent in `folder` at once, bypassing libtorrent's queue, and return its handle."""
-        self._params.save_path = folder.as_posix()
-        self._params.flags &= ~(libtorrent.torrent_flags.auto_managed | libtorrent.torrent_flags.paused)
-        return self._session.add_torrent(self._params)
-
-    def _wait(self, torrent: Any, is_reached: Callable[[Any], bool]) -> Any:
-        """Report progress until `is_reached(status)` is true, and return that status.
-
-        Raises `Stopped` if the download is asked to stop first.
-        """
-        while not is_reached(status := torrent.status()):
-            self._raise_errors(status)
-            self._report(Running(progress=_progress(self._name, status)))
-            if not status.num_peers and time.monotonic() >= self._dht_start_time:
-                self._session.apply_settings({"enable_dht": True})
-            if self._stop.wait(REPORT_SECONDS):
-                self._close()
-                raise Stopped
-        return status
-
-    def _check_existing(self, target: Path, files: Any) -> None:
-        """Verify that an existing target is the complete download. Raises TrimaranError if it is not.
-
-        Sizes are compared first, because libtorrent would create missing files and truncate oversized files.
-        """
-        expected = {
-            files.file_path(index): files.file_size(index)
-            for index in range(files.num_files())
-            if not files.file_flags(index) & libtorrent.file_flags_t.flag_pad_file
-        }
-        if _file_sizes(target) != expected:
-            raise _conflict(target)
-        self._dht_start_time = math.inf
-        # Upload mode keeps libtorrent from downloading over pieces that do not match.
-        self._params.flags |= libtorrent.torrent_flags.upload_mode
-        self._session = libtorrent.session(SETTINGS)  # This session listens on no port.
-        torrent = self._add(self._folder)
-        if not self._wait(torrent, lambda status: status.state not in _CHECKING).is_seeding:
-            raise _conflict(target)
-
-    def _raise_errors(self, status: Any) -> None:
-        """Raise OSError if the disk is full or cannot be written."""
-        for alert in self._session.pop_alerts():
-            if isinstance(alert, libtorrent.file_error_alert):
-                raise OSError(alert.error.value(), alert.error.message(), alert.filename())
-        if status.errc.value():
-            raise OSError(status.errc.value(), status.errc.message())
-
-    def _close(self) -> None:
-        """Destroy the libtorrent session. Blocks until all received pieces are written."""
-        del self._session
-
-
-def _pinned_path(folder: Path) -> Path:
-    """Return a path that is pinned to this folder, or `folder` itself if the system has none.
+@contextmanager
+def _pinned_staging(folder: Path) -> Iterator[Path]:
+    """Create a staging folder, and yield a path that is pinned to it, or `folder` itself if the system has none.
 
     libtorrent follows symlinks, and in a multi-user directory another user could swap the folder for one that
-    contains links. The descriptor is deliberately never closed, because the path is valid only while it is
-    open.
+    contains links.
     """
+    folder.parent.mkdir(parents=True, exist_ok=True)
+    make_own_folder(folder)
     descriptor = open_folder(folder, follows_links=False)
-    if not is_owned_by_user(file_status(descriptor), folder.parent):
-        raise OSError(errno.EPERM, "another user replaced the folder", folder.as_posix())
-    return pinned_path(descriptor) or folder
-
-
-def _read_source(source: str) -> Any:
     try:
-        if source.startswith("magnet:"):
-            params = libtorrent.parse_magnet_uri(source)
-            if params.info_hashes.get_best().is_all_zeros():
-                raise RuntimeError("its info hash is zero")
-            return params
-        return libtorrent.load_torrent_buffer(Path(source).read_bytes())
-    except RuntimeError as error:
-        kind = "magnet link" if source.startswith("magnet:") else "torrent file"
-        raise UsageError(
-            f"{source[:300]} is not a valid {kind}: {error}.",
-            code="bad-torrent",
-            hint="Get it again from its source.",
-        ) from None
+        if not is_owned_by_user(file_status(descriptor), folder.parent):
+            raise OSError(errno.EPERM, "another user replaced the folder", folder.as_posix())
+        yield pinned_path(descriptor) or folder
+    finally:
+        os.close(descriptor)
 
 
-def _progress(name: str, status: Any) -> Progress:
+def _move_into_place(staging: Path, target: Path) -> None:
+    _sync(staging)
+    try:
+        with Tree(staging) as part, Tree(target.parent) as folder:
+            rename_new(part.at(target.name), folder.at(target.name))
+    except FileExistsError:
+        raise _conflict(target) from None
+    remove_tree(staging)
+    sync_folder(target.parent)
+
+
+def _invalid(source: str, problem: str) -> TrimaranError:
+    kind = "magnet link" if source.startswith("magnet:") else "torrent file"
+    return UsageError(
+        f"{source[:300]} is not a valid {kind}: {problem}.",
+        code="bad-torrent",
+        hint="Get it again from its source.",
+    )
+
+
+def _progress(name: str, status: _Status) -> Progress:
     message = ""
-    if status.state in _CHECKING:
+    if status.is_checking:
         state = State.VERIFYING
-    elif status.num_peers:
+    elif status.peers:
         state = State.DOWNLOADING
         message = "" if status.has_metadata else "fetching metadata"
     else:
         state, message = State.WAITING, "no peer with this download was found yet"
-    rate = status.download_payload_rate
+    rate = status.bytes_per_second
     return Progress(
         group="",
         name=name,
         state=state,
-        done_bytes=status.total_wanted_done,
-        size_bytes=status.total_wanted,
+        done_bytes=status.done_bytes,
+        size_bytes=status.size_bytes,
         rate_bytes_per_second=rate,
-        seconds_left=(status.total_wanted - status.total_wanted_done) / rate if rate else None,
-        peers=status.num_peers,
+        seconds_left=(status.size_bytes - status.done_bytes) / rate if rate else None,
+        peers=status.peers,
         message=message,
     )
 
@@ -289,37 +267,3 @@ def _conflict(target: Path) -> TrimaranError:
         code="target-exists",
         hint="Choose another folder with -o.",
     )
-
-
-def _failure(error: Exception) -> Failed | Crashed:
-    known = system_error(error) if isinstance(error, OSError) else error
-    if isinstance(known, TrimaranError):
-        return Failed(error=ErrorDocument.from_error(known), exit_code=known.exit_code)
-    return Crashed(traceback="".join(traceback.format_exception(error)))
-
-
-def main() -> None:
-    stop = Event()
-    request = msgspec.json.decode(sys.stdin.buffer.readline(), type=Download)
-
-    def wait_for_eof() -> None:
-        sys.stdin.buffer.read()
-        stop.set()
-
-    def write(response: Response) -> None:
-        sys.stdout.buffer.write(msgspec.json.encode(response) + b"\n")
-        sys.stdout.buffer.flush()
-
-    Thread(target=wait_for_eof, daemon=True).start()
-    with suppress(Stopped, BrokenPipeError):
-        try:
-            write(Complete(result=Downloader(request, write, stop).run()))
-        except Stopped, BrokenPipeError:
-            raise
-        except Exception as error:
-            write(_failure(error))
-    os._exit(0)  # Skip interpreter shutdown, because the thread may still be blocked on stdin.
-
-
-if __name__ == "__main__":
-    main()

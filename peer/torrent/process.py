@@ -1,78 +1,99 @@
-"""Runs a BitTorrent download for `get`: starts the libtorrent subprocess, and relays its progress and result."""
+"""Runs libtorrent in a subprocess, with a Python of its own.
+
+libtorrent parses untrusted network input in native code, and the daemon must survive and report a crash. It also has no
+build for the Python that Trimaran requires, so uv provides the environment that the script `session.py` declares.
+"""
 
 from __future__ import annotations
 
 import asyncio
+import json
 from asyncio.subprocess import DEVNULL, PIPE, Process
-from contextlib import suppress
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass
 from importlib.util import find_spec
-from typing import Final
+from pathlib import Path
+from typing import Any, Final
 
 import msgspec
 
-from peer.torrent.messages import LINE_BYTES_MAX, Complete, Crashed, Download, Failed, Response, Running
-from trimaran.errors import TrimaranError, UnfinishedError, UsageError
-from trimaran.reports import OnProgress, TorrentResult
-from trimaran.system.child_processes import child_options, module_command
+from peer.extras import install_command
+from trimaran.errors import UnfinishedError, UsageError
+from trimaran.system.child_processes import child_options
 
+SCRIPT: Final = Path(__file__).with_name("session.py")
 END_SECONDS_MAX: Final = 10.0  # How long the subprocess may take to flush its data before it is killed.
+LINE_BYTES_MAX: Final = 256 << 20  # One line lists all files of a torrent.
 
 
-async def download(request: Download, on_progress: OnProgress) -> TorrentResult:
-    """Download a magnet link or torrent file. After a cancellation, the next call resumes from the received data.
+@dataclass
+class SessionProcess:
+    _process: Process
 
-    Raises TrimaranError, including when libtorrent is not installed.
-    """
-    if find_spec("libtorrent") is None:
-        raise _not_installed()
+    async def call[T](self, result_type: type[T], method: str, *arguments: object) -> T:
+        """Call a method of the script's `Session`. Raises `OSError`, and `UnfinishedError` if the process has ended."""
+        assert self._process.stdin is not None and self._process.stdout is not None
+        self._process.stdin.write(json.dumps([method, *arguments]).encode() + b"\n")
+        if not (line := await self._process.stdout.readline()).endswith(b"\n"):
+            raise UnfinishedError(
+                f"The BitTorrent process ended unexpectedly (exit code {await self._process.wait()}).",
+                code="torrent-process-ended",
+                hint="Downloaded data is kept. Run the same command again to resume.",
+            )
+        response: dict[str, Any] = await asyncio.to_thread(json.loads, line)
+        if "error" in response:
+            raise OSError(*response["error"])
+        return msgspec.convert(response["result"], result_type)
+
+
+@asynccontextmanager
+async def session_process() -> AsyncIterator[SessionProcess]:
+    """Run the script inside the block. Raises like `libtorrent_python`."""
+    command = await libtorrent_python(), "-I", SCRIPT
     process = await asyncio.create_subprocess_exec(
-        *module_command("peer.torrent.downloader"),
-        stdin=PIPE,
-        stdout=PIPE,
-        stderr=DEVNULL,
-        limit=LINE_BYTES_MAX,
-        **child_options(),
+        *command, stdin=PIPE, stdout=PIPE, stderr=DEVNULL, limit=LINE_BYTES_MAX, **child_options()
     )
     try:
-        return await _result(process, request, on_progress)
+        yield SessionProcess(process)
     finally:
-        await _stop(process)
+        assert process.stdin is not None
+        process.stdin.close()
+        try:
+            with suppress(TimeoutError):  # It must not replace the result of the download.
+                await asyncio.wait_for(process.wait(), END_SECONDS_MAX)
+        finally:
+            if process.returncode is None:
+                process.kill()
+                await (
+                    process.wait()
+                )  # The caller may now reuse the descriptors that the process has written through.
 
 
-async def _result(process: Process, request: Download, on_progress: OnProgress) -> TorrentResult:
-    assert process.stdin is not None
-    assert process.stdout is not None
-    process.stdin.write(msgspec.json.encode(request) + b"\n")
-    async for line in process.stdout:
-        response: Response = msgspec.json.decode(line, type=Response)
-        match response:
-            case Running():
-                on_progress(response.progress)
-            case Complete():
-                return response.result
-            case Failed():
-                raise response.error.to_error(response.exit_code)
-            case Crashed():
-                raise RuntimeError(f"the BitTorrent process failed:\n{response.traceback}")
-    raise UnfinishedError(
-        f"The BitTorrent process ended unexpectedly (exit code {await process.wait()}).",
-        code="torrent-process-ended",
-        hint="Downloaded data is kept. Run the same command again to resume.",
+async def libtorrent_python() -> str:
+    """Return a Python that has libtorrent. The first call downloads what is missing. Raises `TrimaranError`."""
+    if find_spec("uv") is None:
+        hint = f"Install it: {install_command('torrent')}"
+        raise UsageError("BitTorrent support is not installed.", code="no-libtorrent", hint=hint)
+    import uv  # noqa: PLC0415 - it is an extra
+
+    options = child_options()
+    # These variables describe this Python, and not the other one.
+    options["env"] = {name: value for name, value in options["env"].items() if not name.startswith("PYTHON")}
+    command = uv.find_uv_bin(), "run", "--quiet", "--no-build", "--script", SCRIPT, "--interpreter"
+    process = await asyncio.create_subprocess_exec(
+        *command, stdin=DEVNULL, stdout=PIPE, stderr=PIPE, **options
     )
-
-
-async def _stop(process: Process) -> None:
-    """Ask the subprocess to exit by closing its stdin, and kill it if it does not within `END_SECONDS_MAX`."""
-    assert process.stdin is not None
-    process.stdin.close()
     try:
-        with suppress(TimeoutError):  # It must not replace the result of the download.
-            await asyncio.wait_for(process.wait(), END_SECONDS_MAX)
+        output, errors = await process.communicate()
     finally:
         if process.returncode is None:
             process.kill()
-
-
-def _not_installed() -> TrimaranError:
-    hint = "libtorrent is not available for this version of Python. Install Trimaran with Python 3.11 to 3.13, and with the extra `torrent`."
-    return UsageError("BitTorrent needs libtorrent, which is not installed.", code="no-libtorrent", hint=hint)
+    if process.returncode:
+        raise UnfinishedError(
+            "libtorrent could not be installed.",
+            code="no-libtorrent",
+            details=tuple(errors.decode(errors="replace").splitlines()[-5:]),
+            hint="The first BitTorrent download needs access to a Python package index.",
+        )
+    return output.decode().removesuffix("\n")

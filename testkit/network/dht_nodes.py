@@ -1,4 +1,4 @@
-"""Runs a private BitTorrent DHT (BEP 5) of libtorrent nodes: `python -m testkit.network.dht_nodes HOST PORT...`.
+"""Runs a private BitTorrent DHT (BEP 5) of libtorrent nodes. Its arguments are HOST PORT...
 
 The process prints `ready` once the nodes have found one another, and then prints every DHT packet in hex.
 """

@@ -10,7 +10,6 @@ import itertools
 import os
 import shutil
 import subprocess
-import sys
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import replace
@@ -18,6 +17,7 @@ from pathlib import Path
 from typing import Final
 
 from testkit.network.delay_line import delay_line
+from testkit.network.libtorrent_python import dht_command
 from testkit.network.routers import port_mapping_service, run_on
 from testkit.network_namespaces import Host, Unavailable
 from testkit.processes import Process, wait_until
@@ -166,8 +166,7 @@ class Internet(ExitStack):
         """Run a private BitTorrent DHT. Return the names for `set_hosts`, and the process, which prints each packet."""
         host = self.host()
         ports = sorted({*(port for _, port in PUBLIC_NODES), *range(6882, 6890)})
-        command = [sys.executable, "-m", "testkit.network.dht_nodes", host.address, *map(str, ports)]
-        nodes = Process(command, self.folder / "dht.log", prefix=host.prefix)
+        nodes = Process(dht_command(host.address, ports), self.folder / "dht.log", prefix=host.prefix)
         self.callback(nodes.kill)
         wait_until(lambda: "ready" in nodes.output(), 120, "the DHT nodes know each other", [nodes])
         return {name: [host.address] for name, _ in PUBLIC_NODES}, nodes

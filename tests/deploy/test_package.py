@@ -52,6 +52,7 @@ def test_the_declared_dependencies_are_the_imported_ones() -> None:
                 imported.update(alias.name.partition(".")[0] for alias in node.names)
             elif isinstance(node, ast.ImportFrom) and node.module and not node.level:
                 imported.add(node.module.partition(".")[0])
+    imported.discard("libtorrent")  # The script that imports it declares it.
     imported -= {*PACKAGES, *sys.stdlib_module_names}
 
     project = PYPROJECT["project"]

@@ -85,7 +85,10 @@ if TYPE_CHECKING:
         """Return whether `link_status` finds a link. Never raises."""
 
     def pinned_path(folder: int) -> Path | None:
-        """Return a path that refers to an open directory even if that is renamed or replaced. Only Linux has one."""
+        """Return a path that refers to an open directory even if that is renamed or replaced. Only Linux has one.
+
+        A child process can use it too, for as long as the directory stays open.
+        """
 
     def open_child(at: DirEntryRef, mode: int | None = None) -> int:
         """Open a folder that is not a symlink. With `mode`, create it if it is missing. Raises OSError."""

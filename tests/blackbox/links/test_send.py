@@ -32,7 +32,7 @@ def test_recipients_get_a_folder_after_the_sender_leaves(way: str, recipients: i
         if way != "address" and anas is LOOPBACK:
             pytest.skip("this needs network namespaces, so that no packet leaves this machine")
         if way == "dht":
-            pytest.importorskip("libtorrent")
+            pytest.importorskip("uv")
             dht, port = stack.enter_context(private_dht(attackers, tmp_path / "dht.log"))
             options = ["--dht-nodes", f"{attackers.address}:{port}"]
         flags = [] if way == "address" else [f"--{way}"]

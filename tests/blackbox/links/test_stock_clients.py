@@ -7,13 +7,13 @@ import shutil
 import sys
 from collections.abc import Iterator
 from contextlib import ExitStack
-from importlib.util import find_spec
 from pathlib import Path
 from urllib.parse import quote
 
 import pytest
 
 from testkit.cli_users import Person
+from testkit.network.libtorrent_python import missing_libtorrent
 from testkit.network.ports import free_base_port, free_ports
 from testkit.network_namespaces import LOOPBACK, Host, hosts_or_loopback
 from testkit.processes import Process, wait_until
@@ -61,8 +61,8 @@ def command_of(client: str, torrent: str, target: Path) -> list[str]:
     port, web_port = free_ports(2)
     profile = f"{target}-{port}"
     if client == "libtorrent":
-        if not find_spec("libtorrent"):
-            pytest.skip("libtorrent is not installed")
+        if reason := missing_libtorrent():
+            pytest.skip(reason)
         return [sys.executable, "-m", "trimaran", "get", torrent, "-o", str(target), "--home", profile]
     if client == "qbittorrent":
         settings = Path(profile, "qBittorrent/config/qBittorrent.conf")

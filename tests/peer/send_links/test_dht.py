@@ -46,7 +46,7 @@ class Nonsense(asyncio.DatagramProtocol):
 async def test_one_peer_finds_the_port_that_another_announced(
     host: str, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    pytest.importorskip("libtorrent")
+    pytest.importorskip("uv")
     ip = host.strip("[]")
     try:
         liar, _ = await asyncio.get_running_loop().create_datagram_endpoint(Nonsense, local_addr=(ip, 0))

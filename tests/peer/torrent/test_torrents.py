@@ -18,9 +18,11 @@ from testkit.cli_users import Person, install_startup_code
 from testkit.files import paths_below
 from testkit.forked_cli import fork_or_spawn
 from testkit.peers.devices import Devices
+from testkit.processes import wait_until
 from testkit.torrents import Aria2, missing
 from testkit.waiting import until
 from trimaran.errors import DeniedError
+from trimaran.home import lock_holder
 from trimaran_cli.commands.files.get import get as get_command
 from trimaran_cli.common_options import CommonOptions
 
@@ -145,12 +147,40 @@ def test_an_unsafe_name_is_downloaded_only_into_a_folder_of_its_own(seeder: Aria
 
 
 def test_without_libtorrent_the_command_says_how_to_install_it(tmp_path: Path) -> None:
-    variables = install_startup_code(tmp_path, 'import sys\nsys.modules["libtorrent"] = None\n')
+    variables = install_startup_code(tmp_path, 'import sys\nsys.modules["uv"] = None\n')
     root = Path(__file__).parents[3]
     done = Person(tmp_path / "home", variables=variables).run("get", "magnet:?xt=urn:btih:" + 40 * "0")
     assert done.returncode == 2
-    advice = f'{root}[torrent]"' if sys.version_info < (3, 14) else "with Python 3.11 to 3.13"
-    assert advice in done.stderr
+    assert f'{root}[torrent]"' in done.stderr
+
+
+@needs_libtorrent
+def test_a_failed_installation_of_libtorrent_is_named(tmp_path: Path) -> None:
+    variables = {"UV_CACHE_DIR": str(tmp_path / "cache"), "UV_OFFLINE": "1"}
+    code, message = Person(tmp_path / "home", variables=variables).rejection("get", "x.torrent")
+    assert (code, message) == (7, "libtorrent could not be installed.")
+
+
+@needs_libtorrent
+@pytest.mark.skipif(sys.platform != "linux", reason="optional: the process is found through /proc")
+@pytest.mark.parametrize("victim", ["libtorrent", "daemon"])
+def test_libtorrent_and_the_daemon_notice_each_others_end(
+    partial_seeder: Aria2, tmp_path: Path, victim: str
+) -> None:
+    person = Person(tmp_path / "home")
+    getting = person.start("get", partial_seeder.seeded[FILM].magnet, "--output", str(tmp_path / "films"))
+    try:
+        wait_until(lambda: any(tmp_path.glob(f"films/*.part/{FILM}")), 60, "the download begins", [getting])
+        daemon = lock_holder(person.home).pid
+        (child,) = " ".join(
+            path.read_text() for path in Path(f"/proc/{daemon}/task").glob("*/children")
+        ).split()
+        os.kill(int(child) if victim == "libtorrent" else daemon, signal.SIGKILL)
+        if victim == "libtorrent":
+            wait_until(lambda: "torrent-process-ended" in getting.output(), 60, "the command says why")
+        wait_until(lambda: not Path(f"/proc/{child}/exe").exists(), 60, "libtorrent has ended")
+    finally:
+        getting.kill()
 
 
 @needs_libtorrent

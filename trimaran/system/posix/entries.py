@@ -102,7 +102,7 @@ def is_link(path: str | Path) -> bool:
 
 
 def pinned_path(folder: int) -> Path | None:
-    path = Path(f"/proc/self/fd/{folder}")
+    path = Path("/proc/self/fd").resolve() / str(folder)
     return path if path.exists() else None
 
 
