@@ -41,6 +41,8 @@ def test_the_wheel_holds_exactly_the_five_packages(tmp_path: Path) -> None:
         names
     )
     assert {str(path.relative_to(ROOT)) for path in ROOT.glob("peer/web/static/[!.]*")} <= set(names)
+    for pattern in ("peer/web/preact/*.mjs", "peer/web/preact/LICENSE*"):
+        assert {str(path.relative_to(ROOT)) for path in ROOT.glob(pattern)} <= set(names)
     assert not [name for name in names if re.search(r"(^|[/_])(conf)?test", name) or name.endswith(".pyc")]
 
 
