@@ -38,6 +38,7 @@ _MEDIA_TYPES: Final = {
     "css": "text/css",
     "svg": "image/svg+xml",
     "js": "text/javascript",
+    "mjs": "text/javascript",
 }
 HEADERS: Final = {
     "Content-Security-Policy": "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; "
@@ -95,8 +96,9 @@ def create_app(index_file: str, hostname: str, is_valid: Callable[[str], bool]) 
 
     async def send_file(request: web.Request) -> web.Response:
         name = request.match_info["file"] or index_file
+        directory = request.match_info.get("directory", "static")
         media_type = _MEDIA_TYPES.get(name.rpartition(".")[2])
-        file = resources.files("peer.web") / "static" / name
+        file = resources.files("peer.web") / directory / name
         if media_type is None or not await asyncio.to_thread(file.is_file):
             raise web.HTTPNotFound
         return web.Response(
@@ -106,6 +108,7 @@ def create_app(index_file: str, hostname: str, is_valid: Callable[[str], bool]) 
     app = web.Application(middlewares=[guard], client_max_size=BODY_BYTES_MAX)
     app[CONNECTIONS] = connections
     app.router.add_get("/{file:[a-z._]{0,64}}", send_file)
+    app.router.add_get("/{directory:preact}/{file:[a-z.]{1,64}}", send_file)
     app.router.add_get(pdf_frame.ROUTE, pdf_frame.send_file)
     return app
 

@@ -5,7 +5,7 @@
 // needs confirmation. A transfer row without a `manifest_id` is a share that is queued until a tracker is
 // reachable.
 
-import { html, useEffect, useRef, useState } from "/preact.js";
+import { html, useEffect, useLayoutEffect, useRef, useState } from "/preact.js";
 import { callAction } from "/api.js";
 import { Folder, Shares } from "/browser.js";
 import { ErrorNote, Icon, Menu, SafeName } from "/components.js";
@@ -214,7 +214,8 @@ function Search({ search, within }) {
     sent.current = search;
     setTyped(search);
   }, [search]);
-  useEffect(() => () => clearTimeout(timer.current), []);
+  // The cleanup must be immediate, or a pending search would apply to the next route.
+  useLayoutEffect(() => () => clearTimeout(timer.current), []);
   const handleInput = ({ target: { value } }) => {
     setTyped(value);
     clearTimeout(timer.current);

@@ -98,7 +98,8 @@ function Picture({ address, entry, name, onProblem }) {
 function Player({ address, kind, name, seconds, onProblem }) {
   const player = useRef();
   const [isUnsupported, setUnsupported] = useState(false);
-  useEffect(() => {
+  // The cleanup must be immediate, or a removed player would save its position for the next version's.
+  useLayoutEffect(() => {
     const element = player.current;
     // A browser retries for a long time before it reports an error, so ask the daemon while playback stalls.
     const timer = setInterval(async () => {
