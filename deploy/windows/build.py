@@ -22,7 +22,7 @@ from trimaran import __version__
 
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
-PYTHON_VERSION = "3.13"  # As in python-packages.txt.
+PYTHON_VERSION = "3.14"  # As in python-packages.txt.
 # Windows 10 has its own C runtime, whose copy may be redistributed only under further terms. The others are not used.
 OMITTED_PACKAGES = frozenset({"ucrt", "tk", "pip", "setuptools", "wheel"})
 OMITTED_DIRECTORIES = ("conda-meta", "etc", "include", "libs", "share", "Library", "Scripts", "Tools")
