@@ -16,8 +16,11 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
       - uses: mamba-org/setup-micromamba@v2
-      - run: pipx install uv==0.12.21
+      - run: pipx install uv==0.14.1
       - run: sudo apt-get update && sudo apt-get install -y nsis
       - run: make installer
       - run: .venv/bin/python -m hatchling build --target wheel

@@ -22,7 +22,7 @@ jobs:
     # .ci/run installs Debian packages. Its tests create network namespaces and mount small file systems, and
     # need an init process that reaps the daemons they orphan.
     container:
-      image: python:3.11-bookworm
+      image: python:3.14-bookworm
       options: --privileged --init
     steps:
       - uses: actions/checkout@v5
@@ -30,6 +30,11 @@ jobs:
           persist-credentials: false
           fetch-depth: 0 # The upgrade tests build earlier releases.
       - uses: mamba-org/setup-micromamba@v2
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
+      # For Python 3.15, orjson has no wheel that runs with the glibc of Debian 12.
+      - uses: dtolnay/rust-toolchain@stable
       - run: .ci/run
 
   quick:
@@ -40,7 +45,7 @@ jobs:
       fail-fast: false
       matrix:
         os: [ubuntu-latest, macos-latest]
-        python: ["3.11", "3.12", "3.13", "3.14", "3.15"]
+        python: ["3.14", "3.15"]
     steps:
       - uses: actions/checkout@v5
         with:

@@ -17,7 +17,7 @@ jobs:
     timeout-minutes: 300
     # The container is the same as in ci.yml, for the same reasons.
     container:
-      image: python:3.11-bookworm
+      image: python:3.14-bookworm
       options: --privileged --init
     steps:
       - uses: actions/checkout@v5
@@ -25,6 +25,9 @@ jobs:
           persist-credentials: false
           fetch-depth: 0 # The upgrade tests build earlier releases.
       - uses: mamba-org/setup-micromamba@v2
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
       - run: .ci/run-long
 
   deployment:
@@ -32,12 +35,14 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 120
     container:
-      image: python:3.11-bookworm
+      image: python:3.14-bookworm
       options: --privileged --init
     steps:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+          fetch-depth: 0 # The upgrade test installs an earlier release.
+      - uses: mamba-org/setup-micromamba@v2
       - run: apt-get update && apt-get install -y debootstrap systemd-container iproute2 procps
       - run: make test-deploy
 
@@ -53,7 +58,7 @@ jobs:
           fetch-depth: 0 # The upgrade test builds the image of an earlier release.
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
       - uses: mamba-org/setup-micromamba@v2
       # The runner already has containerd and runc, from Docker's packages, which conflict with Ubuntu's.
       - run: sudo apt-get update && sudo apt-get install -y buildah containernetworking-plugins debian-archive-keyring debootstrap
@@ -66,7 +71,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        python: ["3.11", "3.15"]
+        python: ["3.14", "3.15"]
     steps:
       - uses: actions/checkout@v5
         with:
@@ -93,6 +98,6 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
       - run: pip install uv
       - run: make audit
