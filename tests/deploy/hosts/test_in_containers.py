@@ -36,7 +36,7 @@ class Engine:
 
     def build_image(self) -> None:
         """Build the image from a local replacement of its base image, so that no registry is needed."""
-        self.run("tar -rf /python.tar -C / wheels; docker import /python.tar python:3.13-slim")
+        self.run("tar -rf /python.tar -C / wheels; docker import /python.tar python:3.14-slim")
         self.run(guide("Build the image"), ".")
 
     def container(self, node: str) -> str:

@@ -11,12 +11,15 @@ import pytest
 from testkit.hosts.guides import commands, confirmed, renamed
 from testkit.hosts.host import Host, wait_for
 from testkit.hosts.user import PASSWORD, RemoteUser
+from testkit.upgrades.releases import read_released
+from trimaran import __version__
 
 pytestmark = pytest.mark.timeout(3600)
 
 DATA = "/var/lib/trimaran"
 SNAPSHOTS = "/var/lib/trimaran-snapshots"
 TRIMARAN = "sudo -u trimaran trimaran"
+INSTALL_PYTHON, INSTALL = (commands("install", "With systemd", index) for index in range(2))
 CREATE = commands("cluster", "Create a cluster on servers")
 
 
@@ -58,7 +61,7 @@ def add_other_nodes(hosts: list[Host]) -> None:
 def test_cluster_lifecycle(boot_host: Callable[[int], Host]) -> None:
     hosts = [boot_host(number) for number in (1, 2, 3)]
     for host in hosts:
-        host.run(commands("install", "With systemd"))
+        host.run(INSTALL_PYTHON + INSTALL)
     run_on_hosts(hosts, CREATE)
     ana = RemoteUser([f"{host.name}:7000" for host in hosts], hosts[0].path(f"{DATA}/ca.pem"))
     ana.wait_for_nodes()
@@ -70,6 +73,25 @@ def test_cluster_lifecycle(boot_host: Callable[[int], Host]) -> None:
     check_restarts(hosts[2], ana)
     check_loss_of_each_disk(hosts, ana)
     check_backup_and_restore(hosts, ana)
+
+
+def test_upgrade_from_an_older_python(boot_host: Callable[[int], Host]) -> None:
+    host = boot_host(1)
+    host.path("/root/earlier.tar").write_bytes(read_released("1.2.0"))
+    host.run("mkdir /root/earlier; tar -xf /root/earlier.tar -C /root/earlier")
+    host.run(INSTALL.replace("python3.14", "python3"), "/root/earlier")
+    assert host.run("/opt/trimaran/bin/python --version").startswith("Python 3.13.")
+    run_on_hosts([host], CREATE.partition("# on host2")[0])
+    ana = RemoteUser(["host1:7000"], host.path(f"{DATA}/ca.pem"))
+    ana.wait_for_nodes(1)
+    ana.register(host.run(f"{TRIMARAN} invite create --account --quiet 2>/dev/null"))
+    ana.check_cluster(1)
+
+    host.run(INSTALL_PYTHON + commands("upgrade", "Upgrade a server"))
+    ana.check_cluster(1)
+    assert __version__ in host.run(f"{TRIMARAN} cluster status")
+    assert "python3.14" in host.run(f"readlink /proc/{unit_property(host, 'MainPID')}/exe")
+    assert not host.succeeds("systemctl is-active trimaran-peer"), "An unused service has been started."
 
 
 def check_peer_units_and_reboot(hosts: list[Host], ana: RemoteUser) -> None:
