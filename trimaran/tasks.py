@@ -34,6 +34,16 @@ async def cancel_and_wait(*tasks: asyncio.Task[object] | None) -> None:
 AsyncCallback = Callable[[], Awaitable[None]]
 
 
+async def shielded[T](future: asyncio.Future[T]) -> T:
+    """Return the result of a future, which continues if the caller is cancelled.
+
+    Use this instead of `asyncio.shield`, which then logs the future's exception even if its owner handles that.
+    """
+    if not future.done():
+        await asyncio.wait({future})
+    return future.result()
+
+
 async def finish_even_if_cancelled[T](work: Awaitable[T], hurry: Callable[[], object] = lambda: None) -> T:
     """Await `work`, and let it finish even if the caller is cancelled.
 
@@ -42,7 +52,7 @@ async def finish_even_if_cancelled[T](work: Awaitable[T], hurry: Callable[[], ob
     """
     task = asyncio.ensure_future(work)
     try:
-        return await asyncio.shield(task)
+        return await shielded(task)
     except asyncio.CancelledError:
         hurry()
         while not task.done():

@@ -43,7 +43,7 @@ from trimaran.network.dialing import (
 from trimaran.network.peer_session import SingleUseConnector, peer_session
 from trimaran.reports import NetworkPath
 from trimaran.system.sockets import share_port
-from trimaran.tasks import TaskSet, cancel_and_wait
+from trimaran.tasks import TaskSet, cancel_and_wait, shielded
 
 RENDEZVOUS_PATH: Final = "/v2/rendezvous"
 BODY_BYTES_MAX: Final = 256
@@ -200,7 +200,7 @@ class RendezvousTarget:
         `relay` is the socket on which the request has arrived.
         """
         async with asyncio.timeout(CONNECT_SECONDS):
-            target = await asyncio.shield(circuit.target)
+            target = await shielded(circuit.target)
         source = share_port(relay)
         if not may_dial(circuit.caller.ip, target.ip, source[0], body.technique):
             raise RequestRejectedError(421, "no-address", "The tracker has not seen a usable address.")

@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Final
 
 from trimaran.network.addresses import is_ip_address
+from trimaran.tasks import shielded
 
 # Returns the IP addresses of a host, of which there is at least one. Raises `OSError`.
 type Resolver = Callable[[str], Awaitable[list[str]]]
@@ -50,7 +51,7 @@ class CachingResolver:
         if host not in self._lookups:
             self._lookups[host] = loop.run_in_executor(None, _look_up, host)
             self._lookups[host].add_done_callback(expire)
-        return await asyncio.shield(self._lookups[host])
+        return await shielded(self._lookups[host])
 
 
 def preferring(resolve: Resolver, *, ipv6: bool) -> Resolver:

@@ -34,6 +34,7 @@ from trimaran.network.acceptor import Acceptor, client_network, until_readable
 from trimaran.network.dialing import HEAD_START_SECONDS, open_socket, race
 from trimaran.network.handshakes import connect_accepted
 from trimaran.network.resolver import CachingResolver
+from trimaran.tasks import shielded
 
 log = logging.getLogger("cluster.raft.transport")
 
@@ -370,7 +371,7 @@ class Transport:
         try:
             connection.greet(self._hello(node))
             async with asyncio.timeout(limits.greeting_seconds):
-                await asyncio.shield(connection.greeted)
+                await shielded(connection.greeted)
         except BaseException as error:
             connection.end(str(error) or type(error).__name__)
             raise
@@ -426,7 +427,7 @@ class Transport:
             )
             descriptor = None  # The connection now owns the socket.
             async with asyncio.timeout(limits.greeting_seconds):
-                await asyncio.shield(connection.greeted)
+                await shielded(connection.greeted)
         except (OSError, TimeoutError, FrameError) as error:
             log.debug("incoming connection rejected: %s, %s", address, str(error) or type(error).__name__)
             if connection.node_id is None:

@@ -54,6 +54,7 @@ from trimaran.network.addresses import host_and_port, is_loopback, is_loopback_u
 from trimaran.network.own_addresses import has_network, is_in_local_subnet
 from trimaran.reports import Diagnosis, Fault, NetworkCheck
 from trimaran.settings import HomeOptions, is_cluster_of_home
+from trimaran.tasks import shielded
 
 FIRST_RESPONSE_SECONDS: Final = 3.0
 STEP_SECONDS: Final = 2.0  # For each further node, and for each step of a connection that has failed.
@@ -164,7 +165,7 @@ async def _shared_check(host: Host) -> Health:
     if (check := _running_checks.get(host)) is None:
         check = _running_checks[host] = asyncio.create_task(check_health(host))
         check.add_done_callback(lambda _: _running_checks.pop(host))
-    return await asyncio.shield(check)
+    return await shielded(check)
 
 
 def with_diagnosis(error: TrimaranError, outage: Diagnosis | None) -> TrimaranError:
