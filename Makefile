@@ -63,7 +63,7 @@ test-upgrade: setup ## Upgrade a team from each release, and check the stored fo
 test-wheel: setup ## Run the wheel with the newest and the oldest dependencies. PYTHONS="python3.14 python3.15" tests both.
 	$(BIN)/python -m testkit.wheel_smoke_test $(PYTHONS)
 
-test-deploy: $(VENV)/hosts/.root $(VENV)/hosts/.wheels ## Run the deployment guides under real systemd, Docker and Podman (needs root).
+test-deploy: $(VENV)/hosts/.root $(VENV)/hosts/.wheels ## Run the deployment guides under real systemd, Docker and Podman (needs root and micromamba).
 	testkit/hosts/sandbox $(BIN)/python -m pytest tests/deploy/hosts $(ARGS)
 
 test-kubernetes: setup ## Run the Kubernetes guides on a real kubelet (needs root and micromamba).
@@ -146,11 +146,11 @@ $(VENV)/.docs: requirements-docs.lock $(VENV)/.installed
 	@touch $@
 
 # The system that the hosts of `make test-deploy` boot, and the wheels that they install. The hosts have no Internet.
-$(VENV)/hosts/.root: testkit/hosts/build-root | $(VENV)/.installed
+$(VENV)/hosts/.root: testkit/hosts/build-root .python-version | $(VENV)/.installed
 	$< $(@D)/root
 	@touch $@
 
-$(VENV)/hosts/.wheels: testkit/hosts/download-wheels $(VENV)/.installed
+$(VENV)/hosts/.wheels: testkit/hosts/download-wheels .python-version $(VENV)/.installed
 	$< $(BIN)/python $(@D)/wheels
 	@touch $@
 
@@ -161,7 +161,7 @@ $(VENV)/kubernetes/.programs: | $(VENV)/.installed
 		kubernetes-server=1.34 kubernetes-node=1.34 kubernetes-client=1.34 etcd coredns
 	@touch $@
 
-$(VENV)/kubernetes/.root: testkit/hosts/build-root | $(VENV)/.installed
+$(VENV)/kubernetes/.root: testkit/hosts/build-root .python-version | $(VENV)/.installed
 	$< $(@D)/root --only-base-image
 	@touch $@
 
