@@ -136,7 +136,7 @@ $(VENV)/.installed: requirements.lock pyproject.toml
 	@$(INSTALL_PACKAGES) --no-deps --no-build-isolation -e .
 	@touch $@
 
-# Playwright, libtorrent, pandas, pyarrow and Dask. If they cannot be installed, their tests are skipped.
+# Playwright, pandas, pyarrow, Dask, and uv with libtorrent. If they cannot be installed, their tests are skipped.
 $(VENV)/.test-tools: requirements-test-tools.lock $(VENV)/.installed
 	@$(INSTALL_PACKAGES) -r $< && $(BIN)/python -m testkit.network.libtorrent_python && touch $@ || \
 		echo "The test tools cannot be installed, so the web UI, BitTorrent, pandas and Dask are not tested."

@@ -43,7 +43,10 @@ async def submit_welcome_page(page: Any, name: str, invite: str = "") -> None:
 async def start_team(page: Any, name: str, group: str) -> None:
     """Create the first account and its group, starting on the welcome page."""
     await submit_welcome_page(page, name)
-    await page.get_by_label("Name of the new group").fill(group)
+    field, error = page.get_by_label("Name of the new group"), page.get_by_role("alert")
+    await field.or_(error).first.wait_for()
+    assert not await error.all_inner_texts()
+    await field.fill(group)
     await click(page, "Create")
     await page.get_by_text("There are no files here yet").wait_for()
 
