@@ -121,10 +121,11 @@ def _files_in_transit(
     old_files = {old.signature for old in trashed} - new_files
     found = {Signature.from_stat(status) for status in statuses if status is not None} - old_files
     for old in trashed:
-        if old.signature in new_files and (status := regular_file_status(copy.parent / old.path)):
-            # Before the departure, a different file at the old path is an edit of the one that was about to move.
+        if old.signature in new_files:
+            # Before the departure, the file has not arrived, even if the user has edited or deleted it at its old path.
             has_departed = (staging / departure_marker(old)).exists()
-            if not has_departed or Signature.from_stat(status) == old.signature:
+            status = regular_file_status(copy.parent / old.path)
+            if not has_departed or (status and Signature.from_stat(status) == old.signature):
                 found.add(old.signature)
     return {(signature.size_bytes, signature.mtime_ns) for signature in found}
 

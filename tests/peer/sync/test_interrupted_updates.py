@@ -10,7 +10,7 @@ from unittest.mock import Mock
 import pytest
 
 from peer.storage.updates import updater
-from testkit.files import arrives, write
+from testkit.files import arrives, read, write
 from testkit.peers.devices import Devices, fast
 from testkit.waiting import eventually, until
 from trimaran.reports import SyncState
@@ -110,3 +110,25 @@ async def test_a_deletion_is_published_although_the_interrupted_download_is_disc
     await eventually(lambda: ana.ls("boats"), bool)
     await ben.start(timings=fast(rescan_seconds=3600))
     await until(lambda: not (anas / "draft").exists())
+
+
+async def test_a_move_that_has_not_begun_does_not_count_as_done_if_its_file_is_deleted(
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ana, ben, anas, bens = await devices.add("ana"), await devices.add("ben"), tmp_path / "a", tmp_path / "b"
+    await ana.sync.add("boats/work", write(anas, {"plan": "old", "drafts/text": "text"}))
+    await ben.sync.add("boats/work", bens)
+    await ben.sync.wait()
+    await ana.stop()
+    (write(anas, plan=None) / "drafts").rename(anas / "plan")
+    failing_drop = Mock(side_effect=OSError(errno.ENOSPC, "No space left on device"))
+    with monkeypatch.context() as patches:
+        patches.setattr(updater.Updater, "_drop", failing_drop)
+        await ana.start()
+        await until(lambda: failing_drop.called)
+        await ben.stop()
+    write(bens, {"drafts/text": None})
+    await ben.start()
+    for device in (ben, ana):
+        await device.sync.wait()
+    assert read(anas) == read(bens) == {"plan/text": b"text"}
