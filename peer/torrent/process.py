@@ -12,6 +12,7 @@ from asyncio.subprocess import DEVNULL, PIPE, Process
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
+from fnmatch import fnmatchcase
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, Final
@@ -65,9 +66,8 @@ async def session_process() -> AsyncIterator[SessionProcess]:
         finally:
             if process.returncode is None:
                 process.kill()
-                await (
-                    process.wait()
-                )  # The caller may now reuse the descriptors that the process has written through.
+                # The caller may then reuse the descriptors that the process has written through.
+                await process.wait()
 
 
 async def libtorrent_python() -> str:
@@ -78,9 +78,16 @@ async def libtorrent_python() -> str:
     import uv  # noqa: PLC0415 - it is an extra
 
     options = child_options()
-    # These variables describe this Python, and not the other one.
-    options["env"] = {name: value for name, value in options["env"].items() if not name.startswith("PYTHON")}
-    command = uv.find_uv_bin(), "run", "--quiet", "--no-build", "--script", SCRIPT, "--interpreter"
+    # These variables choose another Python, or let uv delete the environment when it exits.
+    ignored = ("PYTHON*", "UV_PYTHON", "UV_NO_CACHE")
+    options["env"] = {
+        name: value
+        for name, value in options["env"].items()
+        if not any(fnmatchcase(name, pattern) for pattern in ignored)
+    }
+    # uv would read its configuration from each folder above the script, where a download may have put a file.
+    flags = "--quiet", "--no-config", "--no-build"
+    command = uv.find_uv_bin(), "run", *flags, "--script", SCRIPT, "--interpreter"
     process = await asyncio.create_subprocess_exec(
         *command, stdin=DEVNULL, stdout=PIPE, stderr=PIPE, **options
     )
@@ -94,6 +101,6 @@ async def libtorrent_python() -> str:
             "libtorrent could not be installed.",
             code="no-libtorrent",
             details=tuple(errors.decode(errors="replace").splitlines()[-5:]),
-            hint="The first BitTorrent download needs access to a Python package index.",
+            hint="It needs access to PyPI, a writable cache, and Python 3.10 to 3.13, which uv tries to download.",
         )
     return output.decode().removesuffix("\n")

@@ -12,6 +12,7 @@ result as a line to stdout. It exits when stdin closes, which also happens if th
 from __future__ import annotations
 
 import json
+import stat
 import sys
 from pathlib import Path
 from typing import Any
@@ -46,6 +47,8 @@ class Session:
                 self._params = params = libtorrent.parse_magnet_uri(source)
                 if params.info_hashes.get_best().is_all_zeros():
                     return {"problem": "its info hash is zero"}
+            elif not stat.S_ISREG(Path(source).stat().st_mode):  # Reading a pipe could block for good.
+                return {"problem": "it is not a regular file"}
             else:
                 self._params = params = libtorrent.load_torrent_buffer(Path(source).read_bytes())
         except RuntimeError as error:

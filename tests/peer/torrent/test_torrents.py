@@ -162,6 +162,26 @@ def test_a_failed_installation_of_libtorrent_is_named(tmp_path: Path) -> None:
 
 
 @needs_libtorrent
+@pytest.mark.parametrize("setting", ["UV_PYTHON", "UV_NO_CACHE", "XDG_CONFIG_HOME"])
+def test_settings_of_uv_for_other_projects_have_no_effect(
+    seeder: Aria2, tmp_path: Path, setting: str
+) -> None:
+    (tmp_path / "uv").mkdir()
+    (tmp_path / "uv/uv.toml").write_text('required-version = "<0.1"')
+    value = {"UV_PYTHON": sys.executable, "UV_NO_CACHE": "1", "XDG_CONFIG_HOME": str(tmp_path)}[setting]
+    person = Person(tmp_path / "home", variables={setting: value})
+    person.answer("get", seeder.seeded[FOLDER].magnet, "--output", "new")
+    assert contents(tmp_path / "new" / FOLDER) == contents(seeder.folder / FOLDER)
+
+
+@needs_libtorrent
+@pytest.mark.skipif(sys.platform == "win32", reason="optional: Windows has no named pipes in folders")
+def test_a_named_pipe_is_no_torrent_file(tmp_path: Path) -> None:
+    os.mkfifo(tmp_path / "x.torrent")
+    assert "not a regular file" in Person(tmp_path / "home").rejection("get", "x.torrent")[1]
+
+
+@needs_libtorrent
 @pytest.mark.skipif(sys.platform != "linux", reason="optional: the process is found through /proc")
 @pytest.mark.parametrize("victim", ["libtorrent", "daemon"])
 def test_libtorrent_and_the_daemon_notice_each_others_end(
