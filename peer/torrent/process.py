@@ -12,7 +12,6 @@ from asyncio.subprocess import DEVNULL, PIPE, Process
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
-from fnmatch import fnmatchcase
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, Final
@@ -26,6 +25,18 @@ from trimaran.system.child_processes import child_options
 SCRIPT: Final = Path(__file__).with_name("session.py")
 END_SECONDS_MAX: Final = 10.0  # How long the subprocess may take to flush its data before it is killed.
 LINE_BYTES_MAX: Final = 256 << 20  # One line lists all files of a torrent.
+# These say where uv may download and store. Its other variables, like Python's, are meant for other projects.
+UV_VARIABLE_PREFIXES: Final = (
+    "UV_CACHE_DIR",
+    "UV_DEFAULT_INDEX",
+    "UV_HTTP_",
+    "UV_INDEX",
+    "UV_NATIVE_TLS",
+    "UV_OFFLINE",
+    "UV_PYTHON_DOWNLOADS",
+    "UV_PYTHON_INSTALL_",
+    "UV_SYSTEM_CERTS",
+)
 
 
 @dataclass
@@ -78,12 +89,10 @@ async def libtorrent_python() -> str:
     import uv  # noqa: PLC0415 - it is an extra
 
     options = child_options()
-    # These variables choose another Python, or let uv delete the environment when it exits.
-    ignored = ("PYTHON*", "UV_PYTHON", "UV_NO_CACHE")
     options["env"] = {
         name: value
         for name, value in options["env"].items()
-        if not any(fnmatchcase(name, pattern) for pattern in ignored)
+        if name.startswith(UV_VARIABLE_PREFIXES) or not name.startswith(("PYTHON", "UV_"))
     }
     # uv would read its configuration from each folder above the script, where a download may have put a file.
     flags = "--quiet", "--no-config", "--no-build"

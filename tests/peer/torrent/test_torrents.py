@@ -162,14 +162,20 @@ def test_a_failed_installation_of_libtorrent_is_named(tmp_path: Path) -> None:
 
 
 @needs_libtorrent
-@pytest.mark.parametrize("setting", ["UV_PYTHON", "UV_NO_CACHE", "XDG_CONFIG_HOME"])
+@pytest.mark.parametrize(
+    "setting", ["UV_PYTHON", "UV_NO_CACHE", "UV_FROZEN", "UV_CONFIG_FILE", "XDG_CONFIG_HOME"]
+)
 def test_settings_of_uv_for_other_projects_have_no_effect(
     seeder: Aria2, tmp_path: Path, setting: str
 ) -> None:
     (tmp_path / "uv").mkdir()
     (tmp_path / "uv/uv.toml").write_text('required-version = "<0.1"')
-    value = {"UV_PYTHON": sys.executable, "UV_NO_CACHE": "1", "XDG_CONFIG_HOME": str(tmp_path)}[setting]
-    person = Person(tmp_path / "home", variables={setting: value})
+    paths = {
+        "UV_PYTHON": sys.executable,
+        "UV_CONFIG_FILE": tmp_path / "uv/uv.toml",
+        "XDG_CONFIG_HOME": tmp_path,
+    }
+    person = Person(tmp_path / "home", variables={setting: str(paths.get(setting, 1))})
     person.answer("get", seeder.seeded[FOLDER].magnet, "--output", "new")
     assert contents(tmp_path / "new" / FOLDER) == contents(seeder.folder / FOLDER)
 
