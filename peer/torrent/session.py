@@ -47,7 +47,7 @@ class Session:
                 self._params = params = libtorrent.parse_magnet_uri(source)
                 if params.info_hashes.get_best().is_all_zeros():
                     return {"problem": "its info hash is zero"}
-            elif not stat.S_ISREG(Path(source).stat().st_mode):  # Reading a pipe could block for good.
+            elif not stat.S_ISREG(Path(source).stat().st_mode):  # Reading a pipe could block indefinitely.
                 return {"problem": "it is not a regular file"}
             else:
                 self._params = params = libtorrent.load_torrent_buffer(Path(source).read_bytes())
