@@ -74,10 +74,6 @@ def _ignore_the_timeline(next_lineage: Any, _timeline: int, *arguments: Any) -> 
     return next_lineage(0, *arguments)
 
 
-def _hold_nothing(finish_review: Any, copy: Any, membership: str, _held: Any, **options: Any) -> Any:
-    return finish_review(copy, membership, {}, **options)
-
-
 def _excuse_equal_files(_original: Any, deleted: Any, later: Any) -> Any:
     earlier = next((manifest for _, manifest in deleted), later)
     added = later.entries_not_in(earlier).items()
@@ -116,7 +112,7 @@ BUGS: Final = {
         "forget_published_losses", lambda _, copy, __: copy, "accident not undone", 40
     ),
     "sync-add-deletes": Bug("missing_paths", lambda *_: set(), "deleted without consent", 3),
-    "readmission-publishes": Bug("finish_review", _hold_nothing, "published without consent", 7),
+    "readmission-publishes": Bug("_has_expired", lambda *_: True, "published without consent", 7),
     "equal-files-are-excused": Bug("moved_across_versions", _excuse_equal_files, "accident not undone", 40),
     "losses-are-out-of-order": Bug("add_tally", _list_newest_version_first, "accident not undone", 40),
 }

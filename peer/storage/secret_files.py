@@ -14,15 +14,15 @@ import codecs
 import os
 import re
 import stat
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from itertools import islice
 from pathlib import Path
 from typing import Final
 
 from msgspec import Struct
 
-from peer.paths import canonical_name, fold_case, with_ancestors
-from peer.patterns import SECRETS, Patterns
+from peer.paths import canonical_name, canonical_path, fold_case, with_ancestors
+from peer.patterns import LIKELY_SECRETS, SECRETS, Patterns
 from peer.storage.unsafe_paths import HOME_MARKERS, TRACKER_MARKERS, has_entries
 from trimaran.errors import TrimaranError, UsageError
 from trimaran.formatting import format_count
@@ -93,8 +93,10 @@ _SNIFFED_BYTES: Final = 8000  # As in Git, a file is binary if it has a NUL amon
 _SEARCHED_BYTES_MAX: Final = 1 << 20
 _UTF16_MARKS: Final = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
 CONTAINS_KEY: Final = "it contains a private key"
-_DETAILS_MAX: Final = 50
+_DETAILS_MAX: Final = 1_000
+_PROPOSED_MAX: Final = 50
 _secrets = Patterns(SECRETS)
+_likely_secrets = Patterns((*LIKELY_SECRETS, *SECRETS))
 
 
 def has_key_suffix(path: str) -> bool:
@@ -115,15 +117,24 @@ def _is_text(start: bytes) -> bool:
     return start.find(b"\0", 0, _SNIFFED_BYTES) < 0 or start.startswith(_UTF16_MARKS)
 
 
-def name_reason(relative: str, *, is_folder: bool = False) -> str:
+def name_reason(relative: str, *, is_folder: bool = False, is_in_share: Callable[[], bool] = bool) -> str:
     """Return why a path inside a share looks secret whatever its content, or ""."""
-    if not _secrets.match(relative, is_folder=is_folder):
+    spellings = {relative.lower(), canonical_path(relative)}
+    if not any(_likely_secrets.match(spelling, is_folder=is_folder) for spelling in spellings):
+        return ""
+    if not _secrets.match(relative, is_folder=is_folder) and is_in_share():
         return ""
     return f"{'folders' if is_folder else 'files'} with this name often contain credentials"
 
 
 def secret_reason(
-    path: Path | str, status: os.stat_result, allowed: Patterns, relative: str = "", *, is_link: bool = False
+    path: Path | str,
+    status: os.stat_result,
+    allowed: Patterns,
+    relative: str = "",
+    *,
+    is_link: bool = False,
+    is_in_share: Callable[[], bool] = bool,
 ) -> str:
     """Return why a file or folder looks secret, or "" if it does not or `allowed` matches it. Raises OSError.
 
@@ -133,14 +144,16 @@ def secret_reason(
     relative = relative or Path(path).name
     if allowed.match(relative, is_folder=stat.S_ISDIR(status.st_mode)):
         return ""
-    reason = _own_reason(path, status, relative)
+    reason = _own_reason(path, status, relative, is_in_share)
     return _target_reason(Path(path), status) if is_link and not reason else reason
 
 
-def _own_reason(path: Path | str, status: os.stat_result, relative: str) -> str:
+def _own_reason(
+    path: Path | str, status: os.stat_result, relative: str, is_in_share: Callable[[], bool] = bool
+) -> str:
     """Return why the name or the content of an entry looks secret, or ""."""
     is_folder = stat.S_ISDIR(status.st_mode)
-    if (reason := name_reason(relative, is_folder=is_folder)) or is_folder:
+    if (reason := name_reason(relative, is_folder=is_folder, is_in_share=is_in_share)) or is_folder:
         return reason
     with open_regular_file(str(path)) as file:
         start = os.read(file, _SNIFFED_BYTES)
@@ -160,17 +173,23 @@ def _target_reason(link: Path, status: os.stat_result) -> str:
     return ""
 
 
-def secrets_found(path: Path, reasons: Mapping[str, str]) -> TrimaranError:
+def secrets_found(path: Path, reasons: Mapping[str, str], *, has_git_ignored: bool = False) -> TrimaranError:
     """Return the error for files that look secret. `reasons` is by path in the share.
 
     Each detail is `PATTERN: REASON`, and front ends pass the pattern back. A pattern escapes spaces, so it contains no ": ".
     """
     listed = {exact_pattern(name): reason for name, reason in islice(reasons.items(), _DETAILS_MAX)}
-    options = shell_line(*(f"--allow-secret={pattern}" for pattern in listed))
+    options = shell_line(*(f"--allow-secret={pattern}" for pattern in islice(listed, _PROPOSED_MAX)))
+    hint = f"Leave them out with --exclude, or share them by adding: {options}"
+    if has_git_ignored:
+        hint = (
+            "To leave out what Git ignores, add --git skip-ignored. To share it, add --git share-ignored. "
+            "For single paths, use --exclude and --allow-secret."
+        )
     more = f" The first {len(listed)} are listed." if len(listed) < len(reasons) else ""
     return UsageError(
         f"{str(path)!r} was not shared, because {format_count(len(reasons), 'path')} may be secret.{more}",
         code="secrets",
-        hint=f"Leave them out with --exclude, or share them by adding: {options}",
+        hint=hint,
         details=tuple(f"{pattern}: {reason}" for pattern, reason in listed.items()),
     )

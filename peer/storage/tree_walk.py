@@ -4,7 +4,7 @@ A symlink that stays inside the folder is shared as a link. Any other symlink is
 from an untrusted source could use links to publish the user's private files. With `dereference`, the link's
 target is shared instead, unless the link was downloaded from a group.
 
-The scanner also applies the ignore patterns, validates names, and looks for secrets. A problem affects only its own
+The scanner also applies the ignore patterns, validates names, and finds the entries that may be private. A problem affects only its own
 path: sync publishes the rest, while a manual share stops with `raise_for_issues`.
 """
 
@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import errno
 import os
+import re
 import stat
 from collections.abc import Callable, Collection, Container, Mapping, Sequence
 from functools import cached_property
@@ -20,22 +21,27 @@ from typing import Final
 
 from msgspec import Struct
 
+from peer.home import holds
+from peer.home.holds import Hold, RuleSet
 from peer.home.records import PathIssue
 from peer.manifest import Kind
 from peer.paths import (
     NO_LINKS,
     PathError,
+    base_name,
     check_entry,
     check_link,
     check_storable,
     covering_path,
     is_reserved_name,
+    is_utf8,
+    parent_of,
     path_in_share,
     with_ancestors,
 )
 from peer.patterns import DEFAULT_IGNORES, Patterns
 from peer.storage import sqlite_files
-from peer.storage.ignores import IGNORED, WITHHELD, Ignores
+from peer.storage.ignores import IGNORED, Ignores, deciding_rule
 from peer.storage.index import Signature
 from peer.storage.secret_files import (
     ENCRYPTED_SUFFIX,
@@ -46,10 +52,10 @@ from peer.storage.secret_files import (
     secret_reason,
     secrets_found,
 )
+from peer.storage.suspicions import SuspicionOptions, Suspicions
 from trimaran.chunks import SMALL_BYTES_MAX
 from trimaran.errors import Exit, TrimaranError, UsageError
 from trimaran.hints import shell_line
-from trimaran.structs import FrozenStruct
 from trimaran.system import paths as system_paths
 from trimaran.system.entries import ListedEntry, path_status, scan_folder
 from trimaran.system.mounts import mount_points
@@ -59,6 +65,8 @@ from trimaran.values import exact_pattern
 _DETAILS_MAX: Final = 50  # The maximum number of paths listed in an error.
 _EXCLUDES_PROPOSED_MAX: Final = 30
 LOCKED: Final = PathIssue("unreadable", "it is open in another program")
+_IGNORED_BY_GIT: Final = PathIssue("ignored", "Git ignores it")
+_WILDCARD: Final = re.compile(r"(?<!\\)[*?\[]")
 MOUNT_POINT: Final = PathIssue("not-shareable", "a mount point; sync it as a folder of its own")
 
 
@@ -106,11 +114,14 @@ class Scan(Struct):
     files: dict[str, ScannedFile] = {}  # Includes symlinks.
     folders: list[str] = []  # Every directory, including the root, parents before children.
     ignored: dict[str, PathIssue] = {}  # The files and directories that are left out on purpose.
-    issues: dict[str, PathIssue] = {}  # The paths that cannot be shared, cannot be read or look secret.
+    issues: dict[str, PathIssue] = {}  # The paths that cannot be shared, cannot be read or may be private.
+    # Why entries are left out or may be private, as far as that must be remembered. See `Hold.kind` for wildcards.
+    kept: dict[str, Hold] = {}
+    rules: RuleSet = {}  # Those of the scanned directories, even if they are empty.
     outside_links: int = 0  # The number of issues that are symlinks which `dereference` would follow.
 
 
-class ScanOptions(FrozenStruct):
+class ScanOptions(SuspicionOptions):
     exclude: Sequence[str] = ()  # Patterns to ignore, in addition to the defaults.
     allow_secrets: Sequence[str] = ()  # Patterns of paths to share even if they look like secrets.
     dereference: bool = False
@@ -137,10 +148,6 @@ def scan(path: Path, options: ScanOptions, only: Collection[str] | None = None) 
             raise _key_error(path, description)
         top = path_status(path)
         walk = _Walk(Scan(path, "folder" if stat.S_ISDIR(top.st_mode) else "file"), options, only)
-        if path.name not in options.known and walk.leaves_out(
-            path.name, is_folder=walk.scan.kind == "folder"
-        ):
-            return walk.scan
         if stat.S_ISREG(top.st_mode):
             if sqlite_files.is_side_file(path.as_posix()):
                 raise _not_shareable_error(path, {path.name: "a side file of an SQLite database"})
@@ -164,8 +171,6 @@ def raise_for_issues(found: Scan) -> None:
 
     for path, reason in (reasons_with("unreadable") | reasons_with("ignore-file")).items():
         raise _unreadable_error((found.path.parent / path).as_posix(), reason, Exit.DENIED, "unreadable")
-    if ignored := found.ignored.get(found.path.name):
-        raise _not_shareable_error(found.path, {found.path.name: ignored.message})
     if found.outside_links > 1 and found.outside_links == len(found.issues) and not found.files:
         raise UsageError(
             f"All files in {str(found.path)!r} are links out of the folder.",
@@ -174,10 +179,10 @@ def raise_for_issues(found: Scan) -> None:
         )
     if rejected := reasons_with("not-shareable"):
         raise _not_shareable_error(found.path, rejected, has_outside_links=found.outside_links > 0)
-    if secrets := reasons_with("secrets"):
-        raise secrets_found(
-            found.path, {path_in_share(path) or path: reason for path, reason in secrets.items()}
-        )
+    private = {path: issue for path, issue in found.issues.items() if issue.code in holds.QUESTION_CODES}
+    if private:
+        reasons = {path_in_share(path) or path: issue.message for path, issue in private.items()}
+        raise secrets_found(found.path, reasons, has_git_ignored=bool(reasons_with(holds.GIT_IGNORED)))
     sqlite_files.raise_if_waiting(found.issues)
 
 
@@ -193,6 +198,8 @@ class _Walk:
             folder, _, name = path.rpartition("/")
             self._names_to_scan.setdefault(folder, set()).add(name)
         self._ignores = Ignores(found.path, exclude=options.exclude)
+        self._suspicions = Suspicions(found.path, self._ignores, options.exclude, options)
+        found.rules = self._suspicions.rules
         self._dereferenced: set[str] = set()  # The paths of the symlinks that were followed.
         has_mounts = options.skips_mounts and found.kind == "folder"
         self._mount_points = mount_points(found.path.as_posix()) if has_mounts else set()
@@ -206,14 +213,55 @@ class _Walk:
     def _allowed_secrets(self) -> Patterns:
         return Patterns(self._options.allow_secrets)
 
-    def leaves_out(self, path: str, *, is_folder: bool) -> bool:
-        """Record an entry that the folder's rules reject, unless this device's options override them."""
-        if (issue := self._ignores.check(path, is_folder=is_folder)) is None:
+    def _leaves_out(self, path: str, *, is_folder: bool) -> bool:
+        """Record an entry that a rule leaves out, and return whether it is one."""
+        relative = path_in_share(path)
+        if self._excluded.match(relative, is_folder=is_folder):
+            self._skip(path, IGNORED)
+            if (rule := self._excluded.rule_for(relative, is_folder=is_folder)) not in DEFAULT_IGNORES:
+                self._remember(path, rule, Hold(holds.IGNORED), is_folder=is_folder)
+        elif issue := self._ignores.check(path, is_folder=is_folder) or self._suspicions.problem(path):
+            self._skip(path, issue)
+            if issue is IGNORED:
+                rule = deciding_rule(
+                    self._ignores.rules_in(parent_of(path)).levels, path, is_folder=is_folder
+                )
+                self._remember(path, rule, Hold(holds.IGNORED), is_folder=is_folder)
+            elif issue.code == "ignored" and is_utf8(
+                path
+            ):  # A member can delete the marker of a generated directory.
+                self.scan.kept[path] = Hold(holds.SECRET, f"it was ignored earlier, because {issue.message}")
+        elif skipping := self._suspicions.skipping_rule(path, is_folder=is_folder):
+            self._skip(path, _IGNORED_BY_GIT)
+            if (hold := skipping[1]) is not None:
+                self._remember(path, skipping[0], hold, is_folder=is_folder)
+        else:
+            if is_folder and is_utf8(path) and self._ignores.is_overridden(path, is_folder=True):
+                self.scan.kept[path] = Hold(holds.ALLOWED)
             return False
-        relative = path_in_share(path)  # The share's own name allows nothing, because a member can change it.
-        if issue is WITHHELD and relative and self._allowed_secrets.match(relative, is_folder=is_folder):
+        return True
+
+    def _remember(self, path: str, rule: str | None, hold: Hold, *, is_folder: bool) -> None:
+        """List an ignored entry in `Scan.kept`, if a rename or a copy could undo what its rule was written for.
+
+        A wildcard is written for a kind of name. Renaming "x.part" to "x" is how programs finish a file.
+        """
+        if rule is None or not is_utf8(path):
+            return
+        rule = rule.rstrip("/ ")
+        if reason := name_reason(path_in_share(path), is_folder=is_folder):
+            self.scan.kept[path] = hold if hold.asks else Hold(holds.SECRET, reason)
+        elif not _WILDCARD.search(base_name(rule)) or (hold.asks and is_folder):
+            self.scan.kept[path] = hold
+        elif "/" in rule:
+            self.scan.kept[f"{parent_of(path)}/{base_name(rule)}"] = Hold(holds.IGNORED, kind="entries")
+
+    def _holds(self, path: str, hold: Hold | None, *, is_folder: bool) -> bool:
+        """Record an entry that may be private, unless it is allowed, and return whether it is one."""
+        if hold is None or self._allowed_secrets.match(path_in_share(path), is_folder=is_folder):
             return False
-        self._skip(path, issue)
+        self._skip(path, hold.issue)
+        self.scan.kept[path] = hold
         return True
 
     def add_folder(self, location: str, folder: str, *ancestors: tuple[int, int]) -> None:
@@ -230,6 +278,11 @@ class _Walk:
                 raise _key_error(self.scan.path, description)
             self._skip(folder, PathIssue("not-shareable", description))
             return
+        if tree := self._suspicions.check_tree(folder, by_name):
+            self._skip(folder, tree.issue)
+            self.scan.kept[folder] = tree
+            return
+        self._suspicions.enter(folder, by_name)
         self.scan.folders.append(folder)
         is_whole = covering_path(folder, self._subtrees) is not None
         for name in sorted(by_name if is_whole else by_name.keys() & self._names_to_scan.get(folder, ())):
@@ -256,13 +309,16 @@ class _Walk:
             if is_reserved_name(entry.name):
                 return
             is_folder = entry.is_dir(follow_symlinks=False)
-            if self._excluded.match(relative, is_folder=is_folder) or sqlite_files.is_side_file(entry.path):
+            if sqlite_files.is_side_file(entry.path):
                 self._skip(path, IGNORED)
                 return
-            if self.leaves_out(path, is_folder=is_folder):
+            if self._leaves_out(path, is_folder=is_folder):
                 return
             check_entry(relative)
             check_storable(entry.name)
+            # This precedes the checks of links and special files, which need not fail a share if Git ignores them.
+            if self._holds(path, self._suspicions.check(path, is_folder=is_folder), is_folder=is_folder):
+                return
         if entry.path in self._mount_points:  # This comes before any access, because a mount can hang.
             raise PathError(relative, MOUNT_POINT.message)
         status = entry.stat(follow_symlinks=False)
@@ -288,9 +344,16 @@ class _Walk:
             needs_check = False
         is_deferred = needs_check and not is_link and self._defers_key_search(relative, status)
         if needs_check and not is_deferred:
-            reason = secret_reason(entry.path, status, self._allowed_secrets, relative, is_link=is_link)
-            if reason:
-                self._skip(path, PathIssue("secrets", reason))
+            reason = secret_reason(
+                entry.path,
+                status,
+                self._allowed_secrets,
+                relative,
+                is_link=is_link,
+                is_in_share=lambda: path in self._options.in_share,
+            )
+            hold = Hold(holds.SECRET, encodable(reason)) if reason else None
+            if self._holds(path, hold, is_folder=is_folder):
                 return
         is_dereferenced = bool(self._dereferenced and covering_path(path, self._dereferenced))
         if is_folder:

@@ -28,6 +28,7 @@ from peer.sync.commands.shares import Shares
 from peer.sync.exec_hooks.hooks import Hooks
 from peer.sync.large_deletions import LargeDeletions
 from peer.sync.planning import situation as s
+from peer.sync.privacy.guard import PrivacyGuard
 from peer.sync.publish.capture import Capturer
 from peer.sync.publish.changes import ChangePublisher
 from peer.sync.publish.consent_guard import ConsentGuard
@@ -110,7 +111,7 @@ class SyncEngine:
         )
 
         self._capturer = capturer = Capturer(store, history, file_threads, tasks)
-        hashing = Hashing(store, capturer, file_threads)
+        hashing = Hashing(store, capturer, file_threads, PrivacyGuard())
         sender = VersionSender(agent, store, offers, copies, scanner, large_deletions)
         self.consent_guard = consent_guard = ConsentGuard(agent, store, copies, scanner, hashing)
         publisher = ChangePublisher(

@@ -160,7 +160,7 @@ def drop_superseded_files(
     for path in wanted.keys() - rows.keys():
         entry = wanted[path]
         original = originals.get(entry.content)
-        if entry.source_stamp is not None and original and not live.copy.holds(original):
+        if entry.source_stamp is not None and original and original not in live.local.disk.issues:
             found = look(original, entry)
             is_discarded = found.content != entry.content if found else original in unmoved
             if is_discarded and look(path, entry) is None:

@@ -12,7 +12,6 @@ from __future__ import annotations
 import os
 import posixpath
 import stat
-import unicodedata
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import cache, cached_property
@@ -21,26 +20,33 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from cluster.api import types as t
+from peer.home.holds import ALLOWED
 from peer.home.records import FolderConfig, PathIssue, WorkingCopy
+from peer.manifest import FolderEntry
 from peer.paths import (
+    PathsWhere,
     base_name,
     canonical_name,
     conflict_copy_path,
     fold_case,
+    outermost_paths,
     parent_of,
     path_in_share,
     with_ancestors,
 )
 from peer.patterns import DEFAULT_IGNORES, SECRETS, Patterns
-from peer.storage.ignores import Ignores
+from peer.storage.ignores import Ignores, is_rule_file
 from peer.storage.index import ContentScope, Row
 from peer.storage.plan import PathStep, Plan, Selector
 from peer.storage.secret_files import ENCRYPTED_SUFFIX, has_key_suffix, secret_folder_markers, secret_reason
 from peer.storage.store import Store
-from peer.storage.tree_walk import ScanOptions
+from peer.storage.tree_walk import ScanOptions, scan
 from peer.storage.unsafe_paths import first_unsafe_path
 from peer.sync import errors
+from peer.sync.privacy.ledger import Ledger
 from peer.sync.state import folder_settings
+from peer.sync.state.live_copy import LiveCopy
 from trimaran.errors import DeniedError, TrimaranError
 from trimaran.system.entries import link_status, list_folder, scan_folder
 from trimaran.system.paths import real_path
@@ -50,6 +56,7 @@ _IN_THE_WAY: Final = PathIssue(
     "name-clash", "a secret, ignored or excluded local entry is in its way; move that out of the folder"
 )
 _IGNORED_HERE: Final = PathIssue("ignored", "the group's version would replace an ignored local entry")
+DATABASE_COPIES_MAX: Final = 64
 # Stands for a name that no pattern mentions. No file can have it.
 _UNRELATED_NAME: Final = "\0"
 
@@ -122,7 +129,7 @@ class PrivatePaths:
         with suppress(OSError):
             if self._is_secret_file(path, link_status(self._copy.parent / path)):
                 return True
-        return self._matching_rules(path, is_folder=False) is not None
+        return self._exact.is_private(path, is_folder=False)
 
     def blocked_paths(self, plan: Plan) -> dict[str, PathIssue]:
         """Return the paths at which a merge would set aside a private entry, or adopt it under another spelling."""
@@ -184,17 +191,6 @@ class PrivatePaths:
             for path in (link, f"{link}/{_UNRELATED_NAME}")
         )
 
-    def is_other_spelling(self, path: str, *, is_folder: bool) -> bool:
-        """Whether a publishable path is, on this disk, the same as one that is private.
-
-        If a member has created `PRIVATE`, that is where the user's writes to `private` end up.
-        """
-        return (
-            self._has_alias(path)
-            and self._caseless.excludes(path, is_folder=is_folder)
-            and not self._exact.excludes(path, is_folder=is_folder)
-        )
-
     def _exposes(self, step: PathStep, on_disk: str, label: str) -> bool:
         """Whether a step that keeps or sets aside the entry `on_disk` breaks the rule."""
         if not step.is_conflict:
@@ -202,15 +198,16 @@ class PrivatePaths:
             return on_disk != step.path and self._exact.is_private(on_disk, is_folder=is_folder)
         status = link_status(self._copy.parent / on_disk)
         is_folder = stat.S_ISDIR(status.st_mode)
-        if self._matching_rules(on_disk, is_folder=is_folder) is not None:
+        if self._exact.is_private(on_disk, is_folder=is_folder):
             return True
         if not is_folder:
             return self._is_secret_file(on_disk, status)
         # A directory may move if its private entries do not depend on its name, like `.DS_Store`.
         conflict_copy = _with_name(on_disk, base_name(conflict_copy_path(step.path, label)))
         unrelated = _with_name(on_disk, _UNRELATED_NAME)
+        rules = self._exact
         for path, is_folder in self._walk(on_disk):
-            if (rules := self._matching_rules(path, is_folder=is_folder)) is None:
+            if not rules.is_private(path, is_folder=is_folder):
                 continue
             below = path.removeprefix(on_disk)
             is_excluded = rules.excludes(path, is_folder=is_folder)
@@ -218,12 +215,6 @@ class PrivatePaths:
             if depends_on_name or not rules.is_private(conflict_copy + below, is_folder=is_folder):
                 return True
         return False
-
-    def _matching_rules(self, path: str, *, is_folder: bool) -> _Rules | None:
-        """Return the rules under which an existing entry is private, or None if it is publishable."""
-        if self._exact.is_private(path, is_folder=is_folder):
-            return self._exact
-        return self._caseless if self.is_other_spelling(path, is_folder=is_folder) else None
 
     def _is_secret_file(self, path: str, status: os.stat_result) -> bool:
         """Whether a file contains a private key, or marks its directory as one with Trimaran's keys."""
@@ -233,14 +224,6 @@ class PrivatePaths:
         return location.name in secret_folder_markers(location.parent) or bool(
             secret_reason(location, status, self._exact.allowed_secrets, relative)
         )
-
-    def _has_alias(self, path: str) -> bool:
-        """Whether an existing path also exists under another spelling. Unlike a probe, this writes nothing."""
-        directory = self._copy.parent
-        if self._folder.is_single_share:
-            # The root of a single share may be a mount point, whose name is on another file system.
-            directory, path = Path(self._copy.path), path_in_share(path)
-        return any(os.path.lexists(directory / other) for other in _spellings(path) if other != path)
 
     def _spelling_on_disk(self, path: str, list_names: Callable[[Path], set[str]]) -> str | None:
         """Return an existing path as its directories list it, or None if it is an unknown alias. Raises OSError.
@@ -297,40 +280,81 @@ def _leading_directories(patterns: Iterable[str]) -> set[str]:
     return {f"{start}/{_UNRELATED_NAME}" for start in starts - {"/**"}}
 
 
-def _spellings(path: str) -> Iterator[str]:
-    """Yield spellings of a path, of which a disk that ignores case or Unicode normalization accepts at least one."""
-    if (swapped := os.fsdecode(os.fsencode(path).swapcase())) != path:
-        yield swapped
-    else:
-        # Disks agree only on the case of ASCII letters, so one unknown letter must not spoil the whole spelling.
-        for index, letter in enumerate(path):
-            yield path[:index] + letter.swapcase() + path[index + 1 :]
-    yield unicodedata.normalize("NFC", path)
-    yield unicodedata.normalize("NFD", path)
-
-
 def _with_name(path: str, name: str) -> str:
     folder, slash, _ = path.rpartition("/")
     return f"{folder}{slash}{name}"
 
 
-def scan_options(store: Store, own: FolderConfig, folder: FolderConfig | None) -> ScanOptions:
-    """Combine a working copy's own settings with those of the group folder that it may be in. Blocks."""
-    exclude, allow_secrets, dereference = own.exclude, own.allow_secrets, own.dereference
+def scan_options(
+    store: Store,
+    copy: WorkingCopy,
+    own: FolderConfig,
+    folder: FolderConfig | None,
+    version: t.FileView | None,
+) -> ScanOptions:
+    """Combine a working copy's own settings with those of the group folder that it may be in. Blocks.
+
+    `version` is the one that the files are about to change.
+    """
+    exclude, holds = own.exclude, store.database.holds(copy)
     if folder is not None and folder.is_group_folder:
         exclude += _exclusions_in_share(folder)
-    received_links = store.index.received_links() if dereference else ()
+
+    def is_in_share(path: str) -> bool:
+        manifest = store.manifest(version.manifest_id) if version is not None else None
+        entries = manifest.subtree(path_in_share(path)) if manifest is not None else ()
+        return any(not isinstance(entry, FolderEntry) for entry in entries)
+
+    def is_synced(directory: str) -> bool:
+        return any(row.is_file for row in store.index.rows_around(copy, [directory]).values())
+
+    def is_allowed(path: str) -> bool:
+        hold = holds.entries.get(path_in_share(path))
+        return hold is not None and hold.code == ALLOWED
+
     return ScanOptions(
         exclude=exclude,
-        allow_secrets=allow_secrets,
-        dereference=dereference,
-        received_links=received_links,
+        allow_secrets=own.allow_secrets,
+        dereference=own.dereference,
+        received_links=store.index.received_links() if own.dereference else (),
+        git=own.git,
+        former_rules=tuple(filter(None, (*holds.former_rules, holds.rules))),
+        allowed=PathsWhere(is_allowed),
+        in_share=PathsWhere(is_in_share),
+        synced=PathsWhere(is_synced) if folder is not None and folder.is_two_way else None,
     )
 
 
-def saved_scan_options(store: Store, copy: WorkingCopy, folder: FolderConfig) -> ScanOptions:
-    """Return the options with which a synced working copy is scanned. Blocks."""
-    return scan_options(store, folder_settings.for_copy(store.database, copy, folder), folder)
+def saved_scan_options(store: Store, copy: WorkingCopy, folder: FolderConfig | None) -> ScanOptions:
+    """Return the options with which a working copy is scanned. Blocks."""
+    return scan_options(
+        store, copy, folder_settings.for_copy(store.database, copy, folder), folder, copy.base
+    )
+
+
+def remember_rules(store: Store, live: LiveCopy, changed: Iterable[str]) -> None:
+    """Record what is ignored, before the group's files or the web UI change these paths. Blocks. Raises `OSError`.
+
+    A working copy that does not publish has no scan that would do so.
+    """
+    copy = live.copy
+    directories = outermost_paths({parent_of(path) for path in changed if is_rule_file(path)} - {""})
+    if not any(os.path.lexists(copy.parent / directory) for directory in directories):
+        return
+    options = replace(saved_scan_options(store, copy, live.synced_folder), defers_key_search=True)
+    ledger = Ledger(copy, live.holds, options)
+    with suppress(TrimaranError):  # Nothing in such a folder can be published.
+        found = scan(Path(copy.path), options, directories)
+        found.kept = {path: hold for path, hold in found.kept.items() if path not in found.issues}
+        ledger.note_scan(found)
+    live.save_holds(ledger.result())
+
+
+def allow_database_copies(live: LiveCopy, paths: Iterable[str]) -> None:
+    """Let the password databases among these conflict copies be published. Blocks. Raises `OSError`."""
+    if identities := database_identities(live.copy, paths):
+        latest = (*live.holds.database_copies, *identities)[-DATABASE_COPIES_MAX:]
+        live.save_holds(replace(live.holds, database_copies=latest))
 
 
 def _exclusions_in_share(folder: FolderConfig) -> tuple[str, ...]:

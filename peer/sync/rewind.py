@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Collection
 from dataclasses import dataclass
-from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -18,16 +17,16 @@ from msgspec.structs import replace
 from cluster.api import types as t
 from peer.download.downloads import Downloads
 from peer.errors import is_transient
+from peer.home.holds import EARLIER
 from peer.home.records import FolderConfig
 from peer.manifest import Manifest
-from peer.paths import outermost_paths
+from peer.paths import outermost_paths, path_in_share
 from peer.sharing.fetcher import FetchRequest
 from peer.sharing.offers import Offers
 from peer.storage.index import ContentScope, Row, RowChanges, TrashReason
 from peer.storage.plan import FOLDER_ROW, Selector, TargetEntry, target_entries
 from peer.storage.store import Store
 from peer.storage.tree_walk import ScannedFile, scan
-from peer.sync.planning.consent import EARLIER_CHANGE
 from peer.sync.planning.situation import Adopt, Rewind, Situation
 from peer.sync.private_paths import saved_scan_options
 from peer.sync.publish.hashing import Hashing
@@ -72,12 +71,21 @@ class Rewinder:
         for path, row in (await self._hashing.hash_files(live, files)).items():
             rows[path] = replace(row, scope=ContentScope.LOCAL, is_published=False)
         # An earlier change that is being written, and could not be hashed, stays in the question.
-        busy = {
-            path
-            for path in files.keys() - rows.keys()
-            if live.local.observation.issues.get(path) is EARLIER_CHANGE
-        }
-        await self._commit(live, rows, partial(transitions.undo_changes, paths=held.keys() - busy))
+        issues = live.local.observation.issues
+        earlier = {path for path in held if path in issues and issues[path].code == EARLIER}
+        undone = set(map(path_in_share, earlier & rows.keys()))
+
+        def save_holds() -> None:
+            entries = {
+                path: replace(hold, is_undone=True) if path in undone else hold
+                for path, hold in live.holds.entries.items()
+                if path not in undone or hold.kind == "file"
+            }
+            live.save_holds(replace(live.holds, entries=entries))
+
+        await live.in_thread(live.commit, rows, transitions.undo_changes, held)
+        await live.in_thread(save_holds)
+        await self._scanner.scan(live)
 
     async def adopt(self, live: LiveCopy, situation: Situation, step: Adopt) -> None:
         """Rewind the files of a new or restored folder that equal one of their own listed states."""

@@ -100,6 +100,8 @@ class FolderOptions(FrozenStruct):
     dereference: bool = False  # Publish the targets of symlinks that lead out of the share.
     # A path that keeps changing for this long stops blocking hooks, and may be published without having settled.
     busy_timeout_seconds: float = 60.0
+    # The decisions about Git working trees: "skip-ignored", "share-ignored" or "sync", each for all trees or with ":TREE".
+    git: tuple[str, ...] = ()
 
     def flags(self) -> list[str]:
         """Return the options that differ from their defaults, quoted for a shell, like "--quota=50G"."""
@@ -141,6 +143,7 @@ OPTION_FLAGS: Final = {
     "allow_mass_deletion": "allow-mass-deletion",
     "dereference": "dereference",
     "busy_timeout_seconds": "busy-timeout",
+    "git": "git",
 }
 
 
@@ -164,15 +167,18 @@ class Question(FrozenStruct):
     """Local changes that are not published until `sync.answer` decides about them. Other changes keep syncing."""
 
     id: str  # Changes whenever the paths do.
-    kind: str  # "mass-deletion", "old-files", "secrets" or "earlier-changes".
+    kind: str  # "mass-deletion", "old-files", "secrets", "git-tree", "git-ignored" or "earlier-changes".
     message: str
-    paths: list[str]  # The first 100 files and directories.
+    paths: list[
+        str
+    ]  # All files and directories that an answer would publish, and the first 100 deleted or reverted ones.
     count: int
     answers: dict[Answer, str]  # The possible answers, each with a label for people.
     # The first 100 losses that this device had published in the hour before it asked. "restore" undoes them too.
     published_paths: list[str] = []
     published_count: int = 0
     deleted_paths: list[str] = []  # For "earlier-changes", those of `paths` that were deleted.
+    reasons: dict[str, str] = {}  # Why each of the `paths` may be private, for "secrets" and "git-ignored".
 
 
 class Deletion(FrozenStruct):

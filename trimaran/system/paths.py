@@ -15,8 +15,6 @@ if TYPE_CHECKING:
 
     from trimaran.system.entries import ListedEntry
 
-    # Whether patterns ignore case, as those of Git do on this system.
-    PATTERNS_IGNORE_CASE: bool
     # Expressions for the lowercase names that are unsafe only on this system, because it loads such an entry by itself.
     LOADED_NAMES: tuple[str, ...]
 

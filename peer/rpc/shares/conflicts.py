@@ -4,20 +4,19 @@ import asyncio
 import logging
 import os
 from collections.abc import Callable
-from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import Literal
 
 from msgspec import Struct
 
+from peer.home.holds import GIT_IGNORED, SECRET
 from peer.paths import conflict_original_path, path_in_share, permanent_copy_paths
 from peer.rpc.host import Host
 from peer.rpc.shares.new_paths import check_new_path
 from peer.storage.index import Signature
 from peer.storage.trash import Trash
 from peer.sync.change_log import subject_of
-from peer.sync.private_paths import database_identities, ignores_of, is_shared
-from peer.sync.state import transitions
+from peer.sync.private_paths import allow_database_copies, is_shared, remember_rules
 from peer.sync.state.live_copy import LiveCopy
 from state_machine.schema.timestamps import rfc3339
 from trimaran.errors import DeniedError, NotFoundError
@@ -88,7 +87,8 @@ async def resolve_conflict(host: Host, live: LiveCopy, path: str, keep: Keep) ->
     assert original is not None
 
     def resolve(trash: Trash) -> None:
-        with keeping_private(live, original, conflict_copy), Tree(copy.parent) as tree:
+        remember_rules(store, live, [original, conflict_copy])
+        with Tree(copy.parent) as tree:
             if keep == "original":
                 trash.put(copy, tree, conflict_copy)
                 return
@@ -104,7 +104,7 @@ async def resolve_conflict(host: Host, live: LiveCopy, path: str, keep: Keep) ->
                 trash.put(copy, tree, original)
             # A password database that the group has must not become private under its new name.
             shared = (path for path, row in store.index.rows_at(copy, [conflict_copy]) if is_shared(row))
-            live.apply(transitions.add_database_copies, database_identities(copy, shared))
+            allow_database_copies(live, shared)
             rename_new(tree.at(conflict_copy), tree.at(target))
 
     await change_files(host, live, resolve, f"resolved the conflict {conflict_copy!r} by keeping {keep!r}")
@@ -114,7 +114,9 @@ def _reject_private(live: LiveCopy, conflict_copy: str) -> None:
     """Raise `DeniedError` if a conflict copy is secret or ignored, because another name could publish it."""
     observation = live.local.observation
     issue = observation.issues.get(conflict_copy)
-    is_private = conflict_copy in observation.ignored or (issue is not None and issue.code == "secrets")
+    is_private = conflict_copy in observation.ignored or (
+        issue is not None and issue.code in (SECRET, GIT_IGNORED)
+    )
     if is_private and live.synced_folder is not None and live.synced_folder.publishes:
         raise DeniedError(
             f"{conflict_copy!r} is private, and renaming it could share it. Nothing was changed.",
@@ -134,14 +136,6 @@ async def change_files(
     await live.in_thread(change, engine.trash)
     log.info("%s: the user has %s", subject_of(live.copy), action)
     await engine.sync.scanner.scan(live, paths)
-
-
-def keeping_private(live: LiveCopy, *changed: str) -> AbstractContextManager[None]:
-    """Make the folder ask before it publishes what a changed ignore file no longer covers.
-
-    The web UI hides ignored files, and another member may have written the new rules.
-    """
-    return ignores_of(live.copy, live.synced_folder).protecting(changed)
 
 
 async def retry_share(host: Host, group: str, name: str) -> None:

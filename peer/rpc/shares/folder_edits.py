@@ -11,14 +11,14 @@ from peer.errors import require_valid_name
 from peer.paths import check_name, covering_path, parent_of, path_in_share
 from peer.rpc.errors import user_error
 from peer.rpc.host import Host
-from peer.rpc.shares.conflicts import change_files, keeping_private
+from peer.rpc.shares.conflicts import change_files
 from peer.rpc.shares.new_paths import check_new_path
 from peer.rpc.shares.spooling import spool_upload
 from peer.storage import sqlite_files
 from peer.storage.store import Store
 from peer.storage.trash import Trash, make_trash
 from peer.storage.unsafe_paths import reject_homes
-from peer.sync.private_paths import private_paths_of
+from peer.sync.private_paths import private_paths_of, remember_rules
 from peer.sync.state import metadata
 from peer.sync.state.live_copy import LiveCopy
 from trimaran.errors import (
@@ -68,7 +68,8 @@ async def save_into(
 
     def place(trash: Trash) -> None:
         check_new_path(store, live, target)
-        with keeping_private(live, target), Tree(copy.parent) as tree, Tree(spooled.parent) as source:
+        remember_rules(store, live, [target])
+        with Tree(copy.parent) as tree, Tree(spooled.parent) as source:
             if (copy.parent / target).is_file():
                 trash.put(copy, tree, target)
             rename_new(source.at(spooled.name), tree.at(target, folder_mode=0o777 & ~PROCESS_UMASK))
@@ -97,14 +98,15 @@ async def create_directory(host: Host, live: LiveCopy, path: str, *, exist_ok: b
 
 async def delete_file(host: Host, live: LiveCopy, path: str) -> None:
     """Move a synced file to the trash. Raises `TrimaranError` and `OSError`."""
-    copy, index = live.copy, (await host.engine()).store.index
+    copy, store = live.copy, (await host.engine()).store
     source = f"{copy.top}/{path}"
 
     def delete(trash: Trash) -> None:
-        row = index.rows_around(copy, [source]).get(source)
+        row = store.index.rows_around(copy, [source]).get(source)
         if row is None or not row.is_file:
             raise _not_synced_error(path)
-        with keeping_private(live, source), Tree(copy.parent) as tree:
+        remember_rules(store, live, [source])
+        with Tree(copy.parent) as tree:
             trash.put(copy, tree, source, row)
 
     await change_files(host, live, delete, f"deleted {source!r} in the web UI", [source])
@@ -170,7 +172,8 @@ def _move(store: Store, live: LiveCopy, path: str, new_path: str) -> None:
     for inner in filter(Path.is_file, moved):
         sqlite_files.require_closed(inner.as_posix())
     try:
-        with keeping_private(live, source, target), Tree(copy.parent) as old, Tree(copy.parent) as new:
+        remember_rules(store, live, [source, target])
+        with Tree(copy.parent) as old, Tree(copy.parent) as new:
             rename_new(old.at(source), new.at(target))
     except FileExistsError:
         raise _exists_error(new_path) from None

@@ -2,7 +2,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-from contextlib import nullcontext, suppress
+from contextlib import suppress
 from pathlib import Path
 
 from msgspec.structs import replace
@@ -12,7 +12,7 @@ from peer.errors import require_valid_name
 from peer.manifest import Entry, FileEntry, FolderEntry, Manifest
 from peer.rpc.host import Host, handles
 from peer.rpc.last_copies import in_trash
-from peer.rpc.shares.conflicts import change_files, keeping_private
+from peer.rpc.shares.conflicts import change_files
 from peer.rpc.shares.files import show_file
 from peer.rpc.shares.new_paths import check_neighbours
 from peer.storage.ignores import is_rule_file
@@ -21,6 +21,7 @@ from peer.storage.trash import ID_CHARS, Trash, location, may_hold_links
 from peer.storage.unsafe_paths import first_unsafe_new_path, has_unsafe_name
 from peer.sync.change_log import log_paths
 from peer.sync.planning.deletions import Fingerprint, pair_moved
+from peer.sync.private_paths import remember_rules
 from state_machine import commands as c
 from state_machine.schema.timestamps import rfc3339
 from trimaran import reports as r
@@ -249,8 +250,9 @@ async def _restore_entry(host: Host, row: TrashRow, folder: Path, path: str) -> 
         if live and live.synced_folder:
             allowed = live.synced_folder.allow_unsafe
             check_neighbours(engine.store, live, path, location(row), allowed=allowed)
-        with keeping_private(live, path) if live and is_rule_file(path) else nullcontext():
-            trash.restore(row, folder, path)
+        if live:
+            remember_rules(engine.store, live, [path])
+        trash.restore(row, folder, path)
 
     if live is None:
         await asyncio.to_thread(restore_entry, engine.trash)

@@ -16,7 +16,7 @@ from peer.storage.updates.inspection import DiskInspector
 from peer.storage.updates.updater import Updater
 from peer.sync import errors
 from peer.sync.change_log import log_paths, subject_of
-from peer.sync.private_paths import ignores_of
+from peer.sync.private_paths import remember_rules
 from peer.sync.scan.scanner import Scanner
 from peer.sync.state import metadata, transitions
 from peer.sync.state.live_copy import LiveCopy
@@ -55,8 +55,8 @@ class Deselection:
                 updater = Updater(
                     live.copy, rows, store, None, time.time(), Policy.MERGE, protects_idle_databases=True
                 )
-                with ignores_of(live.copy, folder).protecting(rows):
-                    outcome = updater.apply_plan(plan, lambda _: False)
+                remember_rules(store, live, rows)
+                outcome = updater.apply_plan(plan, lambda _: False)
             trashed = [entry.path for entry in outcome.trashed]
             log_paths(
                 subject_of(live.copy),

@@ -237,14 +237,15 @@ class Folders:
                 for live in newcomers:
                     await suspensions.enter_async_context(copies.suspended(live, cancels=False))
                     reviews_deletions = folder.receives and deletions != "publish"
-                    live.apply(transitions.begin_publishing, reviews_deletions=reviews_deletions)
+                    await live.in_thread(live.save_membership, NOT_PUBLISHING if reviews_deletions else "")
+                    live.apply(transitions.keep_holding, {})
                     if live.is_saved:
                         await copies.save(live)
                 folder = await self._start(folder)
             for live in newcomers:
                 # Until another operation has ended, the rows are not final. The planner then has the files downloaded.
                 is_idle = not (live.task or live.copy.pending or live.copy.request)
-                if is_idle and live.synced_folder == folder and live.copy.membership == NOT_PUBLISHING:
+                if is_idle and live.synced_folder == folder and live.membership == NOT_PUBLISHING:
                     missing += await self._consent_guard.review_deletions(live, asks=deletions == "ask")
         await self._top_level.scan(folder)
         await self._scanner.catch_up(copies.in_folder(folder))
@@ -375,10 +376,11 @@ class Folders:
             return
         async with self._copies.suspended(live):
             live.failures.clear()
-            if not folder.publishes:
-                live.apply(transitions.keep_holding, {})
-            elif folder.allow_mass_deletion:
-                live.apply(transitions.release_accident)
+            if folder.allow_mass_deletion or not folder.publishes:
+                live.apply(
+                    transitions.keep_holding,
+                    {path: one for path, one in live.copy.held.items() if one.is_confirmed},
+                )
             if live.is_saved:
                 live.local = LocalState()  # What counts as a change depends on the options.
                 self._scanner.schedule(live, [live.copy.top])

@@ -197,7 +197,7 @@ class Shares:
             with suppress(UnavailableError):
                 return await self._publish(live, request, on_progress)
         # The scan lets the user learn of secrets and invalid names now.
-        _, _, result = await self._share_publisher.scan_source(live, request)
+        result = (await self._share_publisher.scan_source(live, request, head)).result
         queued = replace(
             request, seen_version_id=head.version_id if head else 0, size_bytes=result.size_bytes
         )

@@ -16,9 +16,8 @@ The changes that a review holds are *earlier changes*. This module does no I/O.
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
-from typing import Final
 
-from peer.home.records import NO_WRITE_ACCESS, NOT_PUBLISHING, PathIssue
+from peer.home.records import NO_WRITE_ACCESS, NOT_PUBLISHING
 from peer.paths import with_ancestors
 from peer.storage.index import Row
 from peer.sync.planning.deletions import Fingerprint, pair_moved
@@ -26,20 +25,16 @@ from peer.sync.planning.moves import destination_of, detect_moves
 from peer.sync.planning.situation import Presence, Review, Situation
 from state_machine.schema.names import is_key_user
 
-EARLIER_CHANGE: Final = PathIssue(
-    "earlier-changes", "it was changed while this folder could not share changes, which waits for an answer"
-)
-
 
 def due_review(situation: Situation) -> Review | None:
     """Return the step that brings the recorded membership up to date, if one is needed and possible."""
     folder, view = situation.folder, situation.view
-    if folder is None or not folder.publishes or view.membership == situation.copy.membership:
+    if folder is None or not folder.publishes or view.membership == situation.membership:
         return None
     if view.lost_reason:
         # A known membership stays, because the next one differs from it, and because the event about a removal can
         # arrive after the user's return has been reviewed.
-        is_unknown = situation.copy.membership in ("", NOT_PUBLISHING)
+        is_unknown = situation.membership in ("", NOT_PUBLISHING)
         # A service replaces its revoked access key with another one, and has no user whom it could ask.
         return Review(NO_WRITE_ACCESS) if is_unknown and not is_key_user(situation.user) else None
     needs_files = view.membership not in (None, NO_WRITE_ACCESS)
@@ -50,7 +45,7 @@ def due_review(situation: Situation) -> Review | None:
 
 def may_publish(situation: Situation) -> bool:
     """Whether the local changes need no review, as far as this device knows. A publish asks the trackers again."""
-    recorded = situation.copy.membership
+    recorded = situation.membership
     return recorded not in (NO_WRITE_ACCESS, NOT_PUBLISHING) and situation.view.membership in (None, recorded)
 
 

@@ -71,8 +71,10 @@ class ChangePublisher:
         await self._scanner.scan(live, ())  # The files may have changed again since the last scan.
         if live.copy.is_restored:
             return
-        changes = await self._loss_guard.hold_losses(live, folder, await self._hashing.hash_changes(live))
-        if folder.link and any(map(live.copy.holds, live.copy.held)):
+        changes = await self._loss_guard.hold_losses(
+            live, folder, await self._hashing.hash_changes(live, folder)
+        )
+        if folder.link and live.has_held_changes:
             return  # After a link has changed, the remaining changes would mix two builds.
         parent = lineage = None
         if head is not None and (base := live.copy.base) is not None:
@@ -96,7 +98,7 @@ class ChangePublisher:
         else:
             # The trackers accept the version of a user who was removed and admitted again. A membership that is the
             # same after the scan proves that all these changes were made within it, whichever events were missed.
-            if await self._consent_guard.current_membership(live) != live.copy.membership:
+            if await self._consent_guard.current_membership(live) != live.membership:
                 return
             tally = await self._loss_guard.tally_of(live, folder, updates, parent, manifest)
             pending = PendingPublish(

@@ -4,19 +4,25 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Collection, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
+from typing import Literal
+
+from msgspec.structs import replace
 
 from peer.errors import translated_errors
-from peer.home.records import NO_WRITE_ACCESS, NOT_PUBLISHING, HeldChange
+from peer.home.holds import EARLIER, EARLIER_CHANGE, QUESTION_CODES, Hold
+from peer.home.records import NO_WRITE_ACCESS, NOT_PUBLISHING
+from peer.paths import path_in_share
 from peer.storage.index import Row
 from peer.storage.plan import FOLDER_ROW
 from peer.storage.store import Store
-from peer.storage.tree_walk import ScannedFile
+from peer.storage.tree_walk import ScannedFile, ScanOptions
 from peer.sync.change_log import log_paths, subject_of
 from peer.sync.planning.consent import missing_paths
 from peer.sync.planning.situation import Presence, Review, Situation
+from peer.sync.privacy.ledger import Ledger
 from peer.sync.publish.hashing import Hashing
-from peer.sync.scan.earlier_changes import earlier_change
 from peer.sync.scan.scanner import Scanner
 from peer.sync.state import transitions
 from peer.sync.state.copies import WorkingCopies
@@ -41,11 +47,11 @@ class ConsentGuard:
             return await self._agent.views.refresh_membership(live.copy.group)
 
     async def review(self, live: LiveCopy, situation: Situation, step: Review) -> None:
-        recorded = live.copy.membership
+        recorded = live.membership
         if step.membership is None:
             await self.current_membership(live)  # The planner then decides what follows from it.
         elif step.membership == NO_WRITE_ACCESS or not recorded:
-            live.apply(transitions.record_membership, step.membership)
+            await live.in_thread(live.save_membership, step.membership)
             await self._copies.save(live)
         elif recorded == NOT_PUBLISHING:
             await self.review_deletions(live, asks=False)
@@ -64,7 +70,7 @@ class ConsentGuard:
         directories = {path for path, change in changes.items() if change is FOLDER_ROW}
         missing = await asyncio.to_thread(missing_paths, removed, written, directories)
         # A file whose name a directory has taken comes back in any case, and the directory becomes a conflict copy.
-        held = {path: earlier_change(None) for path in missing - directories} if asks else {}
+        held = dict[str, Change].fromkeys(missing - directories) if asks else {}
         restored = missing - held.keys()
         await self._finish(live, "", held, restored)
         event = "downloading {} again, because they were deleted while the folder did not share changes"
@@ -76,11 +82,10 @@ class ConsentGuard:
             return
         # A path that cannot be read now, such as an open database, may have changed too. A secret has its own question.
         issues = live.local.observation.issues
-        unknown = {path: FOLDER_ROW for path, issue in issues.items() if issue.code != "secrets"}
-        held = await asyncio.to_thread(
-            lambda: {path: earlier_change(change) for path, change in (unknown | changes).items()}
-        )
-        await self._finish(live, membership, held, ())
+        unknown: dict[str, Change] = {
+            path: FOLDER_ROW for path, issue in issues.items() if issue.code not in QUESTION_CODES
+        }
+        await self._finish(live, membership, unknown | changes, ())
 
     async def _all_changes(self, live: LiveCopy) -> dict[str, Change] | None:
         """Scan a working copy, and return its changes, including the held ones. Return None if it cannot be read."""
@@ -112,18 +117,31 @@ class ConsentGuard:
         return renamed | await self._hashing.hash_files(live, others)
 
     async def _finish(
-        self, live: LiveCopy, membership: str, held: dict[str, HeldChange], restored: Collection[str]
+        self, live: LiveCopy, membership: str, held: Mapping[str, Change], restored: Collection[str]
     ) -> None:
         """Save the outcome of a review. The `restored` paths lose their rows, so that the next update brings them."""
 
         def save() -> None:
-            live.commit(
-                dict.fromkeys(restored), transitions.finish_review, membership, held, restores=bool(restored)
-            )
+            ledger = Ledger(live.copy, live.holds, ScanOptions())
+            for path, change in held.items():
+                kind: Literal["deleted", "file"] = "deleted" if change is None else "file"
+                ledger.record(path_in_share(path), Hold(EARLIER, EARLIER_CHANGE.message, kind=kind))
+            with live.committing(
+                dict.fromkeys(restored), transitions.finish_review, held, restores=bool(restored)
+            ):
+                live.save_holds(replace(ledger.result(), membership=membership))
             live.local.unreported.update(
                 held
             )  # A scan that has not looked for these changes would end the hold.
 
-        await live.in_thread(save)
+        before = live.holds
+        try:
+            await live.in_thread(save)
+        except OSError:
+            with suppress(OSError):  # The review is repeated, so it must not have asked yet.
+                await live.in_thread(
+                    live.save_holds, replace(live.holds, entries=before.entries, membership=before.membership)
+                )
+            raise
         if held or restored:
             await self._scanner.scan(live)

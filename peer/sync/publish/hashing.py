@@ -12,7 +12,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from peer.home.records import WorkingCopy
+from peer.home.records import FolderConfig, WorkingCopy
 from peer.manifest import BusyPath, Kind, Manifest, ManifestError
 from peer.paths import outermost_paths
 from peer.storage.hasher import Hasher
@@ -20,9 +20,11 @@ from peer.storage.index import ContentScope, FileStatus, Row, RowChanges
 from peer.storage.plan import FOLDER_ROW
 from peer.storage.store import Store
 from peer.storage.threads import FileThreads
-from peer.storage.tree_walk import Scan, ScannedFile, raise_for_issues
+from peer.storage.tree_walk import Scan, ScannedFile, ScanOptions, raise_for_issues
 from peer.sync.planning import next_version
 from peer.sync.planning.next_version import Tree
+from peer.sync.privacy.guard import GetManifest, PrivacyGuard
+from peer.sync.private_paths import saved_scan_options
 from peer.sync.publish.capture import Capturer
 from peer.sync.state.live_copy import LiveCopy
 from trimaran.errors import ConflictError, DeniedError, UsageError
@@ -38,11 +40,14 @@ class Hashing:
     _store: Store
     _capturer: Capturer
     _file_threads: FileThreads
+    _guard: PrivacyGuard
 
-    async def hash_whole_copy(self, live: LiveCopy, found: Scan) -> tuple[Tree, RowChanges]:
+    async def hash_whole_copy(
+        self, live: LiveCopy, found: Scan, options: ScanOptions, head: GetManifest
+    ) -> tuple[Tree, RowChanges]:
         """Hash every file of a scan, reporting progress, and return the tree and the rows of all its entries.
 
-        Raises `TrimaranError` if a file cannot be read, or changes meanwhile.
+        Raises `TrimaranError` if a file cannot be read, changes meanwhile, or must stay on this device.
         """
         copy, loop = live.copy, asyncio.get_running_loop()
         hasher = await asyncio.to_thread(Hasher, found, found.files, copy.group, self._store.index)
@@ -75,6 +80,8 @@ class Hashing:
                 code="source-changed",
                 hint="Share it again while nothing writes to it, or skip it with --exclude.",
             )
+        found.issues = await self._guard.hold(live, hasher.rows, options, head)
+        raise_for_issues(found)
         found.files.clear()  # A large share needs this memory for its manifest.
         hasher.rows |= dict.fromkeys(found.folders, FOLDER_ROW)
         return await asyncio.to_thread(next_version.apply_changes, {}, {}, hasher.rows)
@@ -87,8 +94,8 @@ class Hashing:
         await hasher.run(self._file_threads, _CORES)
         return hasher.rows
 
-    async def hash_changes(self, live: LiveCopy) -> RowChanges:
-        """Return the new rows of the settled changes. Files that change while they are read are left out."""
+    async def hash_changes(self, live: LiveCopy, folder: FolderConfig) -> RowChanges:
+        """Return the new rows of the settled changes. Held files, and those that change while they are read, are left out."""
         copy, local, observation = live.copy, live.local, live.local.observation
         settled = {path: observation.changes[path] for path in local.disk.changes}
         files = {path: change for path, change in settled.items() if isinstance(change, ScannedFile)}
@@ -105,6 +112,15 @@ class Hashing:
         found = Scan(Path(copy.path), "folder", files)
         hasher = Hasher(found, files.keys() - hashes.keys(), copy.group, self._store.index)
         await hasher.run(self._file_threads, _CORES)
+
+        async def base() -> Manifest | None:
+            return await asyncio.to_thread(self._store.manifest, copy.base.manifest_id) if copy.base else None
+
+        options = await asyncio.to_thread(saved_scan_options, self._store, copy, folder)
+        rows = {path: row for path, (_, row) in hashes.items()} | hasher.rows
+        for path in await self._guard.hold(live, rows, options, base):
+            hashes.pop(path, None)
+            hasher.rows.pop(path, None)
 
         # A file that never settles is overwritten before any peer can fetch it, so it is published only from a
         # snapshot.

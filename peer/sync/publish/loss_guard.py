@@ -237,7 +237,7 @@ class LossGuard:
 
 
 def _is_unanswered_loss(change: HeldChange) -> bool:
-    return not change.is_confirmed and not change.is_earlier
+    return not change.is_confirmed
 
 
 def _unsettled_new_files(live: LiveCopy) -> dict[str, int]:

@@ -9,25 +9,29 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
 from cluster.api import types as t
 from peer.download.downloads import Downloads
 from peer.errors import is_transient, translated_errors
+from peer.home.holds import EARLIER, GIT_IGNORED, QUESTION_CODES, Holds
 from peer.home.records import FolderConfig, PendingPublish, Selection, ShareRequest, WorkingCopy
 from peer.manifest import Manifest
-from peer.paths import conflict_original_path, path_in_share
+from peer.paths import conflict_original_path, outermost_paths, path_in_share
+from peer.patterns import Patterns
 from peer.sharing.offers import Offers
 from peer.storage.index import RowChanges
-from peer.storage.plan import Selector
+from peer.storage.plan import FOLDER_ROW, Selector
 from peer.storage.store import Store
 from peer.storage.threads import FileThreads, OnRead
-from peer.storage.tree_walk import Scan, raise_for_issues, scan
+from peer.storage.tree_walk import Scan, ScanOptions, raise_for_issues, scan
 from peer.sync.planning.next_version import Tree
 from peer.sync.planning.situation import Share, Situation
+from peer.sync.privacy.ledger import Ledger
 from peer.sync.private_paths import scan_options
 from peer.sync.publish.capture import Capturer
 from peer.sync.publish.hashing import Hashing, build_manifest
@@ -38,13 +42,23 @@ from peer.sync.scan.scanner import Scanner
 from peer.sync.state import folder_settings, transitions
 from peer.sync.state.copies import WorkingCopies
 from peer.sync.state.live_copy import LiveCopy
+from peer.sync.state.local_state import Change
 from peer.tracker.agent import TrackerAgent
 from state_machine.schema.lineage import Lineage, next_lineage
 from trimaran.errors import ConflictError, ErrorDocument, TrimaranError, UnavailableError
 from trimaran.reports import ShareResult
-from trimaran.tasks import finish_even_if_cancelled
+from trimaran.tasks import finish_even_if_cancelled, finish_in_thread
 
 IGNORED_NAMED_MAX: Final = 100
+
+
+class _Source(NamedTuple):
+    """What a request would publish."""
+
+    found: Scan
+    options: ScanOptions
+    settings: FolderConfig  # The settings to save.
+    result: ShareResult  # The part that is known before the files are hashed.
 
 
 @dataclass(frozen=True)
@@ -105,25 +119,28 @@ class SharePublisher:
         live.finish_request(result)
 
     async def scan_source(
-        self, live: LiveCopy, request: ShareRequest, *, defers_key_search: bool = False
-    ) -> tuple[Scan, FolderConfig, ShareResult]:
-        """Scan what a request would publish. Raises `TrimaranError` if any of it cannot be shared.
+        self,
+        live: LiveCopy,
+        request: ShareRequest,
+        head: t.FileView | None,
+        *,
+        defers_key_search: bool = False,
+    ) -> _Source:
+        """Scan what a request would publish in place of `head`. Raises `TrimaranError` if any of it cannot be shared.
 
-        Also returns the settings to save, and the part of the result that is known before the files are hashed.
         `ScanOptions` explains `defers_key_search`.
         """
         copy, folder = live.copy, live.synced_folder
         given = {option: getattr(request, option) for option in folder_settings.SHARE_OPTIONS}
 
-        def run(_: OnRead) -> tuple[Scan, FolderConfig, ShareResult]:
+        def run(_: OnRead) -> tuple[_Source, Holds]:
             saved = folder_settings.for_copy(self._store.database, copy, folder)
             settings = folder_settings.with_options(saved, given, request.reset)
             # The result names the saved options that apply although this command has not repeated them.
             given_flags = folder_settings.with_options(saved, given, folder_settings.SHARE_SETTINGS).flags()
-            options = scan_options(self._store, settings, None)
+            options = scan_options(self._store, copy, settings, None, head)
             options = replace(options, defers_key_search=defers_key_search)
             found = scan(Path(copy.path), options)
-            raise_for_issues(found)
             selection = Selection(settings.include)
             if selection.has_patterns and found.kind == "folder":
                 selector = Selector(selection)
@@ -133,6 +150,7 @@ class SharePublisher:
                     for path in found.folders
                     if path == copy.top or selector.selects(path, is_folder=True)
                 ]
+            holds = _hold_private(live, request, found, options)
             result = ShareResult(
                 group=copy.group.name,
                 name=copy.name,
@@ -145,9 +163,37 @@ class SharePublisher:
                 changes=folder_settings.describe_changes(saved, settings),
                 ignored=tuple(sorted(map(path_in_share, found.ignored))[:IGNORED_NAMED_MAX]),
             )
-            return found, settings, result
+            return _Source(found, options, settings, result), holds
 
-        return await self._file_threads.run(run, author=None)
+        while True:
+            async with live.lock:
+                source, holds = await self._file_threads.run(run, author=None)
+                is_private = any(issue.code in QUESTION_CODES for issue in source.found.issues.values())
+                # The paths that the share already has may raise no question. A new device must fetch their list.
+                lacks_list = (
+                    is_private
+                    and head
+                    and not await asyncio.to_thread(self._store.manifest, head.manifest_id)
+                )
+                if not (lacks_list and await self._head_manifest(copy, head)):
+                    await finish_in_thread(live.save_holds, holds)
+                    break
+        if request.holds_git_ignored:
+            issues = source.found.issues
+            source.found.issues = {path: issue for path, issue in issues.items() if issue.code != GIT_IGNORED}
+        raise_for_issues(source.found)
+        return source
+
+    async def _head_manifest(self, copy: WorkingCopy, head: t.FileView | None) -> Manifest | None:
+        """Return the head's manifest, which is then saved in the home, or None if no device sends it."""
+        if head is None or self._agent.trackers_unreachable:
+            return None
+        manifest = await asyncio.to_thread(self._store.manifest, head.manifest_id)
+        if manifest is None and (
+            manifest := await self._replace_guard.fetch_manifest(copy, head, is_required=False)
+        ):
+            await asyncio.to_thread(self._store.save_manifest, manifest)
+        return manifest
 
     async def _share(self, live: LiveCopy, request: ShareRequest) -> ShareResult:
         """Scan, hash and publish a working copy, and record the new version as its base."""
@@ -174,12 +220,15 @@ class SharePublisher:
             request = replace(request, replace=False, force=False)  # The user has not seen this version.
 
         try:
-            found, settings, result = await self.scan_source(live, request, defers_key_search=True)
-            tree, rows = await self._hashing.hash_whole_copy(live, found)
+            found, options, settings, result = await self.scan_source(
+                live, request, head, defers_key_search=True
+            )
+            published = partial(self._head_manifest, copy, head)
+            tree, rows = await self._hashing.hash_whole_copy(live, found, options, published)
         except TrimaranError as error:
             if error.code == "secrets":
                 # The error of a complete scan lists all secrets, so that the user decides only once.
-                await self.scan_source(live, request)
+                await self.scan_source(live, request, head)
             raise
         manifest = await asyncio.to_thread(build_manifest, copy, tree)
         # Parent 0 asks to create the share, so the trackers report a conflict if the name has other content.
@@ -330,3 +379,25 @@ class SharePublisher:
         if (changed := replace(folder, **options)) != folder:
             self._copies.put_folder(changed)
             await asyncio.to_thread(self._store.database.put_folder, copy.user, changed)
+
+
+def _hold_private(live: LiveCopy, request: ShareRequest, found: Scan, options: ScanOptions) -> Holds:
+    """Add the held entries to the issues of a scan, and return the holds to save. Blocks."""
+    ledger = Ledger(live.copy, live.holds, options)
+    if found.kind == "file":  # Naming one file is consent to share it.
+        ledger.entries.clear()
+        return ledger.result()
+    ledger.note_scan(found)
+    if ledger.entries:
+        # Unlike a saved pattern, one that the user gives now also answers the question about earlier changes.
+        allowed = Patterns(request.allow_secrets if not request.holds_git_ignored else ())
+        ledger.entries = {
+            path: hold
+            for path, hold in ledger.entries.items()
+            if hold.code != EARLIER or not allowed.match(path, is_folder=hold.kind == "folder")
+        }
+        entries: dict[str, Change] = {**found.files, **dict.fromkeys(found.folders[1:], FOLDER_ROW)}
+        held = ledger.held_changes(entries, {})
+        ledger.note_others(None, entries, {*found.ignored, *found.issues})
+        found.issues |= {path: held[path].issue for path in sorted(outermost_paths(held))}
+    return ledger.result()

@@ -19,6 +19,7 @@ from itertools import chain
 from pathlib import Path
 from typing import Final
 
+from peer.home.holds import GIT_TREE
 from peer.home.records import PathIssue
 from peer.paths import (
     canonical_name,
@@ -188,7 +189,7 @@ def _unscanned(job: UpdateJob, rows: Mapping[str, Row]) -> dict[str, PathIssue]:
     return {
         path: issue
         for path, issue in issues.items()
-        if issue.code in ("not-shareable", "unreadable") and not has_received_marker(path)
+        if issue.code in ("not-shareable", "unreadable", GIT_TREE) and not has_received_marker(path)
     }
 
 

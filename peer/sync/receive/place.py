@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import time
+from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import islice
 from typing import Final
@@ -26,11 +27,11 @@ from peer.storage.trash import Trash
 from peer.storage.updates.updater import Outcome, Updater
 from peer.sync import errors
 from peer.sync.change_log import log_update, routine_log
-from peer.sync.private_paths import database_identities, ignores_of, is_shared
+from peer.sync.private_paths import allow_database_copies, is_shared, remember_rules
 from peer.sync.receive.guards import blocked_private_paths, fits_issue_limit
 from peer.sync.receive.job import OutdatedPlanError, UpdateJob, Work, unchanged_files, unplaced_content
 from peer.sync.scan.scanner import Scanner
-from peer.sync.state import folder_settings, transitions
+from peer.sync.state import transitions
 from peer.sync.state.copies import WorkingCopies
 from peer.sync.state.relocation import advance_marker
 from peer.tracker.agent import TrackerAgent
@@ -168,7 +169,7 @@ class Placer:
 
     def _write_batch(self, job: UpdateJob, work: Work, batch: Plan, now: float) -> Outcome:
         """Journal a batch, and change the files. Blocks."""
-        live, copy, download = job.live, job.copy, job.result.download
+        live, download = job.live, job.result.download
 
         def record_switch(inode: int) -> None:
             switch = PendingSwitch(job.version, Selection() if work.takes_all else job.selection, inode)
@@ -188,14 +189,13 @@ class Placer:
         # A mirror keeps no local files, so it has none to protect.
         is_mirror = job.policy is Policy.MIRROR or work.checked_by is not None
         changed = (step.path for step in (*batch.drops, *batch.puts) if not is_mirror)
-        settings = live.synced_folder or folder_settings.for_copy(self._store.database, copy, None)
-        with ignores_of(copy, settings).protecting(changed):
-            return updater.apply_plan(
-                batch,
-                work.trusted.__contains__,
-                is_atomic=work.checked_by is not None,
-                before_switch=record_switch,
-            )
+        remember_rules(self._store, live, changed)
+        return updater.apply_plan(
+            batch,
+            work.trusted.__contains__,
+            is_atomic=work.checked_by is not None,
+            before_switch=record_switch,
+        )
 
     def _record_batch(self, job: UpdateJob, work: Work, outcome: Outcome) -> None:
         """Add a batch's outcome to `work`, and commit its rows with the new base. Blocks."""
@@ -218,7 +218,8 @@ class Placer:
                 for path in outcome.conflict_copies
                 if is_shared(work.rows.get(conflict_original_path(path) or ""))
             )
-            live.apply(transitions.add_database_copies, database_identities(live.copy, shared))
+            with suppress(OSError):  # The commit saves them too.
+                allow_database_copies(live, shared)
         # The files have changed even if their rows cannot be saved. The journal then has the rows.
         live.apply(transitions.advance_base, job.version, None, issues)
         live.commit_update(

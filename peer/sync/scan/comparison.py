@@ -18,6 +18,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from peer.home.holds import EARLIER
 from peer.home.records import FolderConfig, HeldChange, PathIssue, Selection, WorkingCopy
 from peer.paths import (
     PathsWhere,
@@ -39,17 +40,15 @@ from peer.storage.threads import OnRead
 from peer.storage.tree_walk import MOUNT_POINT, UNCHANGED_FILE, Scan, ScannedFile, scan
 from peer.storage.untracked import untracked
 from peer.storage.updates.file_modes import stores_executable_bit
-from peer.sync.planning.consent import EARLIER_CHANGE
 from peer.sync.planning.situation import Presence
+from peer.sync.privacy.ledger import Ledger
 from peer.sync.private_paths import (
-    PrivatePaths,
     database_identities,
     ignores_of,
     is_shared,
     saved_scan_options,
 )
 from peer.sync.scan.differences import changed_files_in, deselected_paths, differences_from_rows
-from peer.sync.scan.earlier_changes import find_earlier_changes
 from peer.sync.scan.held_moves import hold_sources
 from peer.sync.scan.watches import ScanWatches
 from peer.sync.state.local_state import Change, Observation
@@ -58,10 +57,6 @@ from trimaran.chunks import HASH_BYTES
 from trimaran.errors import TrimaranError
 from trimaran.system.entries import Tree, is_link, link_status, path_status
 
-_OTHER_SPELLING: Final = PathIssue(
-    "other-spelling",
-    "this disk cannot tell its name from a secret, ignored or excluded one; rename or exclude it",
-)
 UNMOUNTED: Final = PathIssue(
     "not-shareable",
     "the group keeps the files that vanished from it while it was a mount point or was skipped; "
@@ -117,7 +112,7 @@ class Comparison:
             with Tree(copy.parent) as tree:
                 found.extras = dict.fromkeys(untracked(tree, Path(copy.path), rows, Selector(Selection())))
         if folder is not None and folder.publishes and copy.held:
-            self._separate_held(rows, found)
+            self._separate_accident(found)
         if self.watches is not None:
             self.watches.finish(self.only)
         return found
@@ -145,14 +140,11 @@ class Comparison:
             rows[path] = self._check_file(path, row, found) if row.is_file else row
         return rows
 
-    def _separate_held(self, rows: Mapping[str, Row], found: Observation) -> None:
-        """List the held changes in `found.held`, and turn those that wait for an answer into issues."""
+    def _separate_accident(self, found: Observation) -> None:
+        """List the changes of an accident in `found.held`, and turn those that wait for an answer into issues."""
         copy = self.copy
-        for path in find_earlier_changes(copy.held, found.changes, rows):
-            found.held[path] = found.changes.pop(path)
-            found.issues[path] = EARLIER_CHANGE
         for path in found.changes.keys() & copy.held.keys():
-            if copy.held[path].is_earlier or _is_same_change(copy.held[path], found.changes[path]):
+            if _is_same_change(copy.held[path], found.changes[path]):
                 found.held[path] = found.changes[path]
                 if copy.holds(path):
                     del found.changes[path]
@@ -221,7 +213,7 @@ class Comparison:
     def _find_publishable(self, folder: FolderConfig, rows: Mapping[str, Row], found: Observation) -> None:
         """Record in `found` the changes to publish, and the paths that cannot be published."""
         copy, selector = self.copy, Selector(folder.selection)
-        options = saved_scan_options(self.store, copy, folder)
+        options, holds = saved_scan_options(self.store, copy, folder), self.store.database.holds(copy)
         # Known files skip the ignore patterns and most checks for secrets. Every edit is checked, because a member
         # could send a harmless file with a secret's name, and could even make this device publish it once.
         known = PathsWhere(
@@ -230,7 +222,7 @@ class Comparison:
         shared = PathsWhere(
             lambda path: (
                 is_shared(rows.get(path))
-                or not set(database_identities(copy, [path])).isdisjoint(copy.database_copies)
+                or not set(database_identities(copy, [path])).isdisjoint(holds.database_copies)
             )
         )
         unchanged = PathsWhere(lambda path: rows.get(path) is _UNCHANGED_ROW)
@@ -272,12 +264,7 @@ class Comparison:
         leftovers = self._drop_leftovers(scanned, rows, differences, found)
         if (unscanned, leftovers) != (copy.unscanned, copy.leftovers):
             found.remembered = unscanned, leftovers
-        private_paths = PrivatePaths(copy, folder, options)
-        for path, change in differences.items():
-            if change is not None and private_paths.is_other_spelling(path, is_folder=change is FOLDER_ROW):
-                found.issues[path] = _OTHER_SPELLING
-            else:
-                found.changes[path] = change
+        found.changes |= differences
         for path, issue in scanned.issues.items():
             is_unchanged = path in rows and rows[path].is_file and path not in found.modified
             is_unchanged &= issue != sqlite_files.IN_USE
@@ -290,8 +277,26 @@ class Comparison:
             else:
                 found.unselected[path] = None
         found.ignored |= scanned.ignored
+        ledger = Ledger(copy, holds, options)
+        self._separate_private(ledger, scanned, rows, found)
+        found.holds = None if (revised := ledger.result()) is holds else revised
         if None in found.changes.values():
             hold_sources(Path(copy.path), rows, found, self.earlier.outside(self.only))
+
+    def _separate_private(
+        self, ledger: Ledger, scanned: Scan, rows: Mapping[str, Row], found: Observation
+    ) -> None:
+        """Bring the holds up to date, and turn the changes that they cover into issues."""
+        ledger.note_scan(scanned)
+        for path, hold in ledger.held_changes(found.changes, rows).items():
+            change, found.issues[path] = found.changes.pop(path), hold.issue
+            if hold.code == EARLIER:
+                found.held[path] = change
+        if ledger.entries:
+            folders, skipped = set(scanned.folders), {*scanned.ignored, *scanned.issues, *found.unselected}
+            ledger.note_others(
+                self.only, PathsWhere(lambda path: path in scanned.files or path in folders), skipped
+            )
 
     def _is_scanned(self, path: str) -> bool:
         return self.only is None or covering_path(path, self.only) is not None
@@ -311,7 +316,7 @@ class Comparison:
         """
         earlier, ignores = self.copy.unscanned, ignores_of(self.copy, folder)
         missing = {path for path, change in differences.items() if change is None}
-        ignored = {path for path in missing if ignores.is_ignored(path, is_folder=rows[path].is_folder)}
+        ignored = {path for path in missing if ignores.covers(path, is_folder=rows[path].is_folder)}
         stale = {path for path in missing - ignored if covering_path(path, earlier)}
         if folder.receives:
             found.stale |= dict.fromkeys(stale)

@@ -17,7 +17,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
-from peer.home.records import FolderConfig, HeldChange, WorkingCopy
+from peer.home.records import FolderConfig, WorkingCopy
 from peer.paths import outermost_paths, parent_of
 from peer.settings import Timings
 from peer.sharing.offers import Offers
@@ -31,7 +31,6 @@ from peer.supervision.supervisor import Supervisor
 from peer.sync.change_log import log_unpublishable
 from peer.sync.planning.situation import Presence
 from peer.sync.scan.comparison import Comparison, files_as_recorded
-from peer.sync.scan.earlier_changes import has_lost_file, next_held
 from peer.sync.scan.held_moves import held_sources
 from peer.sync.scan.watches import Watches
 from peer.sync.state import transitions
@@ -158,9 +157,6 @@ class Scanner:
                     comparison.only = None
                 comparison.copy = live.copy
                 found = comparison.run()
-                if comparison.only is not None and has_lost_file(local.observation, found, comparison.only):
-                    comparison.only = None
-                    found = comparison.run()
                 log_unpublishable(copy, found.issues, local.observation.issues)
                 return found
 
@@ -169,6 +165,9 @@ class Scanner:
             author = Author(copy.group.name, user)
             found = await self._scan_threads.run(compare, author=author)
             local.unreported.clear()
+            if found.holds is not None:
+                with suppress(OSError):  # A publish fails until they are saved.
+                    await finish_in_thread(live.save_holds, found.holds)
             if found.remembered is not None:
                 live.apply(transitions.note_scan, *found.remembered)
                 await self._copies.save_if_possible(live)
@@ -186,10 +185,12 @@ class Scanner:
             if found.row_updates:
                 await finish_in_thread(_save_file_states, self._store.index, copy, found.row_updates)
         if is_path_reused:
+            membership = live.membership
             await self._copies.forget(live)  # Its folder creates a new one, which is merged without a base.
             for successor in self._copies.at(copy.path):
                 if successor.own_folder is not None:
-                    successor.apply(transitions.record_membership, copy.membership)
+                    with suppress(OSError):
+                        await successor.in_thread(successor.save_membership, membership)
                     await self._copies.save_if_possible(successor)
             return
         if found.has_unread:
@@ -203,16 +204,11 @@ class Scanner:
         held, folder = live.copy.held, live.synced_folder
         if not held or folder is None or not folder.publishes or found.presence is not Presence.PRESENT:
             return
-
-        def compare() -> dict[str, HeldChange]:
-            current = next_held(held, found, time.time())
-            return held if current == held else current
-
-        current = await asyncio.to_thread(compare)
-        # A command that has changed the held paths meanwhile starts another scan.
-        if current is not held and live.copy.held is held:
-            live.apply(transitions.keep_holding, current)
-            # After a restart, only the saved record could tell that a renamed file is held.
+        # A change at a path that has been undone or published is judged anew if it happens again.
+        if held.keys() - found.held.keys():
+            live.apply(
+                transitions.keep_holding, {path: held[path] for path in held.keys() & found.held.keys()}
+            )
             await self._copies.save_if_possible(live)
 
     async def _without_own_writes(self, live: LiveCopy, paths: Collection[str]) -> set[str]:

@@ -35,15 +35,16 @@ from peer.home.records import FolderConfig, GroupKey, WorkingCopy
 from peer.home.state_db import StateDatabase
 from peer.paths import may_overlap
 from peer.patterns import Patterns
+from peer.storage.git_trees import check_choices
 from trimaran.errors import usage_error
 from trimaran.reports import OPTION_FLAGS, FolderOptions, SyncMode
 from trimaran.values import exact_pattern
 
-SHARE_OPTIONS: Final = ("exclude", "allow_secrets", "dereference")
+SHARE_OPTIONS: Final = ("exclude", "allow_secrets", "git", "dereference")
 # `share` cannot set `include`, but applies that of a folder which was synced.
 SHARE_SETTINGS: Final = (*SHARE_OPTIONS, "include")
 _WHOLE_DIRECTORY: Final = "/**/**"  # What a pattern that names a directory amounts to inside it.
-_PERMISSIONS: Final = ("allow_secrets", "allow_unsafe", "allow_mass_deletion", "dereference")
+_PERMISSIONS: Final = ("allow_secrets", "allow_unsafe", "allow_mass_deletion", "git", "dereference")
 
 
 def options_to_reset(names: Collection[str], options: Collection[str] = OPTION_FLAGS) -> tuple[str, ...]:
@@ -61,7 +62,10 @@ def with_options(saved: FolderConfig, given: Mapping[str, Any], reset: Iterable[
     """Reset some options, and then apply the given ones. Patterns are added, and None changes nothing."""
     settings = replace(saved, **{option: getattr(FolderOptions(), option) for option in reset})
     for option, value in given.items():
-        if isinstance(value, tuple):
+        if option == "git":
+            check_choices(value)
+            value = _joined(settings.git, value)
+        elif isinstance(value, tuple):
             patterns = _appended(getattr(settings, option), value)
             # A command that only excludes must take effect, even if a later negation has overridden its patterns.
             only_excludes = option == "exclude" and value == _without_negations(value)

@@ -14,6 +14,7 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
+from peer.home.holds import Holds
 from peer.home.records import PathIssue
 from peer.paths import covering_path, with_ancestors
 from peer.storage.ignores import is_rule_file
@@ -53,7 +54,8 @@ class Observation(Struct):
     issues: dict[str, PathIssue] = {}  # The paths that cannot be published, and why.
     ignored: dict[str, PathIssue] = {}  # The paths that are left out on purpose.
     unselected: dict[str, None] = {}  # The new and edited files that only the selection keeps on this device.
-    held: dict[str, Change] = {}  # The changes that `WorkingCopy.held` covers.
+    held: dict[str, Change] = {}  # The changes that `WorkingCopy.held` or a `Hold` covers.
+    holds: Holds | None = None  # The new record of what stays on this device, if it has changed.
     stale: RowChanges = {}  # The differences that are not edits, with the rows that would describe the disk.
     # New values for `WorkingCopy.unscanned` and `leftovers`, if they have changed.
     remembered: tuple[frozenset[str], frozenset[str]] | None = None
@@ -147,7 +149,7 @@ class LocalState:
         assert_on_event_loop()
         before, self.observation = (
             self.observation,
-            replace(found, row_updates={}, remembered=None, has_unread=False),
+            replace(found, row_updates={}, remembered=None, holds=None, has_unread=False),
         )
         timings = {path: self._timings.get(path) or _Timing(now, now) for path in found.changes}
         for path, change in found.changes.items():

@@ -14,10 +14,11 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from peer.home.records import FolderConfig
-from peer.paths import outermost_paths
-from peer.sync.planning.consent import EARLIER_CHANGE
+from peer.home.holds import EARLIER, GIT_IGNORED, GIT_TREE, SECRET
+from peer.home.records import FolderConfig, PathIssue
+from peer.paths import outermost_paths, path_in_share
 from peer.sync.state.copies import HeldPaths
+from peer.sync.state.live_copy import LiveCopy
 from trimaran.formatting import format_count
 from trimaran.hints import command_line
 from trimaran.reports import Answer, Question
@@ -45,6 +46,14 @@ QUESTIONS: Final[dict[str, tuple[str, dict[Answer, str]]]] = {
         "{} may be private, and will not be shared unless you agree.",
         {"ignore": "Ignore", "share": "Share anyway"},
     ),
+    GIT_TREE: (
+        "{} is a Git working tree. If it is synced, anyone's `git checkout` or `git stash` changes everyone's files.",
+        {"ignore": "Leave it out", "share": "Sync its files"},
+    ),
+    GIT_IGNORED: (
+        "Git ignores {} in {}. Your answer also applies to what it ignores there later.",
+        {"ignore": "Leave out what Git ignores", "share": "Share what Git ignores"},
+    ),
 }
 # The codes of an accident, each with the answer that publishes it. Its question takes the more frequent code as its kind.
 ACCIDENT_ANSWERS: Final[dict[str, Answer]] = {"mass-deletion": "delete", "old-files": "revert"}
@@ -60,7 +69,7 @@ def accepts(question: Question, held: HeldPaths, answer: Answer) -> bool:
     if question.kind in ACCIDENT_ANSWERS and answer in ACCIDENT_ANSWERS.values():
         codes = {question.kind, *(issue.code for issues in held.values() for issue in issues.values())}
         return answer in map(ACCIDENT_ANSWERS.get, codes)
-    is_consent = (question.kind, answer) == (EARLIER_CHANGE.code, "share")
+    is_consent = (question.kind, answer) == (EARLIER, "share")
     return answer in question.answers or is_consent
 
 
@@ -78,11 +87,54 @@ def _questions(held: HeldPaths, folder: FolderConfig) -> Iterator[Question]:
         elif _has_deletion(held):
             answers["free"] = "Remove them only from this device"
         yield _question(kind, _accident_message(counts, len(published), folder), paths, answers, published)
-    if paths := _paths(held, ["secrets"]):
-        message, answers = QUESTIONS["secrets"]
-        yield _question("secrets", message.format(format_count(len(paths), "item")), paths, answers, [])
-    if paths := _paths(held, [EARLIER_CHANGE.code]):
+    for (kind, tree), issues in sorted(private_issues(held).items()):
+        yield _private_question(kind, tree, issues)
+    if paths := _paths(held, [EARLIER]):
         yield _earlier_changes_question(held, paths, folder)
+
+
+def private_issues(held: HeldPaths) -> dict[tuple[str, str], HeldPaths]:
+    """Return the paths that may be private, by the kind of their question and its working tree, which may be ""."""
+    found: dict[tuple[str, str], dict[LiveCopy, dict[str, PathIssue]]] = {}
+    for live, issues in held.items():
+        entries = live.holds.entries
+        for path, issue in issues.items():
+            if issue.code in (SECRET, GIT_TREE, GIT_IGNORED):
+                inner = path_in_share(path)
+                tree = entries[inner].tree if issue.code == GIT_IGNORED and inner in entries else inner
+                key = issue.code, "" if issue.code == SECRET else f"{live.copy.path}/{tree}".rstrip("/")
+                found.setdefault(key, {}).setdefault(live, {})[path] = issue
+    return dict(found)
+
+
+def _private_question(kind: str, tree: str, held: HeldPaths) -> Question:
+    (message, answers), paths = QUESTIONS[kind], _paths(held, [kind])
+    message = message.format(tree if kind == GIT_TREE else format_count(len(paths), "item"), tree)
+    reasons = {
+        live.copy.path.removesuffix(live.copy.top) + path: issue.message
+        for live, issues in held.items()
+        for path, issue in issues.items()
+        if kind != GIT_TREE
+    }
+    return replace(_question(kind, message, paths, answers, []), paths=paths, reasons=reasons)
+
+
+def paths_of(question: Question, held: HeldPaths) -> HeldPaths:
+    """Return the held paths that a question is about. Those of an accident include every kind of change."""
+    for (kind, _), issues in private_issues(held).items():
+        if kind == question.kind and _paths(issues, [kind]) == question.paths:
+            return issues
+    codes = (
+        ACCIDENT_ANSWERS
+        if question.kind in ACCIDENT_ANSWERS
+        else [EARLIER]
+        if question.kind == EARLIER
+        else []
+    )
+    return {
+        live: {path: issue for path, issue in issues.items() if issue.code in codes}
+        for live, issues in held.items()
+    }
 
 
 def _has_deletion(held: HeldPaths) -> bool:
@@ -91,12 +143,12 @@ def _has_deletion(held: HeldPaths) -> bool:
 
 
 def _earlier_changes_question(held: HeldPaths, paths: list[str], folder: FolderConfig) -> Question:
-    message, answers = QUESTIONS[EARLIER_CHANGE.code]
+    message, answers = QUESTIONS[EARLIER]
     deleted = set(paths) & {
         live.copy.path.removesuffix(live.copy.top) + path
         for live in held
-        for path, change in live.copy.held.items()
-        if change.kind == "deleted"
+        for path, change in live.local.observation.held.items()
+        if change is None
     }
     counts = {"deleted": len(deleted), "added or changed": len(paths) - len(deleted)}
     actions = " and ".join(f"{verb} {format_count(count, 'item')}" for verb, count in counts.items() if count)
@@ -104,11 +156,12 @@ def _earlier_changes_question(held: HeldPaths, paths: list[str], folder: FolderC
         answers = {"delete": "Delete for everyone", "ignore": answers["ignore"], "restore": "Bring back"}
     if not folder.receives:
         answers = {answer: label for answer, label in answers.items() if answer in ("share", "delete")}
-    # Only the first paths are shown, and one private file must not hide among the contents of a deleted directory.
+    # One private file must not hide among the contents of a deleted directory.
     outermost = outermost_paths(set(paths))
     paths = sorted(paths, key=lambda path: (path not in outermost, path in deleted))
-    question = _question(EARLIER_CHANGE.code, message.format(actions), paths, answers, [])
-    return replace(question, deleted_paths=[path for path in question.paths if path in deleted])
+    listed = [path for position, path in enumerate(paths) if position < PATHS_MAX or path not in deleted]
+    question = _question(EARLIER, message.format(actions), paths, answers, [])
+    return replace(question, paths=listed, deleted_paths=[path for path in listed if path in deleted])
 
 
 def _paths(held: HeldPaths, codes: Container[str]) -> list[str]:

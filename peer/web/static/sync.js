@@ -343,9 +343,13 @@ export function deletionItems({ group, deletions }, mayWrite) {
 function Question({ folder, question }) {
   const { id, message, answers } = question;
   const count = question.count + question.published_count;
+  const noteFor = (path) => {
+    const note = question.deleted_paths.includes(path) ? "deleted" : question.reasons[path];
+    return note ? ` (${note})` : "";
+  };
   const names = [
     ...question.paths.map(
-      (path) => shortPath(folder, path) + (question.deleted_paths.includes(path) ? " (deleted)" : ""),
+      (path) => shortPath(folder, path) + noteFor(path),
     ),
     ...question.published_paths.map((path) => `${shortPath(folder, path)} (already shared)`),
   ];

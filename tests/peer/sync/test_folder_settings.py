@@ -23,11 +23,13 @@ OPTIONS = {
     if parameter.kind is parameter.KEYWORD_ONLY
     and name not in ("mode", "reset", "ask_about_deletions", "on_progress")
 }
-PUBLISHING_OPTIONS = {"allow_secrets", "allow_mass_deletion", "dereference"}
+PUBLISHING_OPTIONS = {"allow_secrets", "allow_mass_deletion", "dereference", "git"}
 
 
 def sample_value(option: str) -> Any:
     """Return a value of an option's declared type that differs from its default."""
+    if option == "git":
+        return ("skip-ignored",)
     samples = {"Sequence": ("*.txt",), "bool": True, "int": 1 << 30, "float": 7.0, "str": "true"}
     return next(value for kind, value in samples.items() if kind in str(OPTIONS[option]))
 

@@ -23,13 +23,13 @@ async def test_a_project_is_up_to_date_after_one_question(devices: Devices, tmp_
     ana, ben, bens = await devices.add("ana"), await devices.add("ben"), tmp_path / "bens"
     skipped = (".git/config", "env/pyvenv.cfg", "target/CACHEDIR.TAG", "app/debug.log")
     others = (".env", "node_modules/tool/.npmrc", ".vscode/tasks", "node_modules/tool/main")
-    anas = write(tmp_path / "anas", dict.fromkeys(skipped + others, "1"))
+    anas = write(tmp_path / "anas", {path: path for path in skipped + others})
     write(anas, {RULES: "#include .gitignore", "app/.gitignore": "*.log"})
     await ana.sync.add("boats/work", anas)
     await ben.sync.add("boats/work", bens)
     await ana.until_asked("secrets", 2)
     await ana.sync.answer("boats/work", "ignore")
-    await arrives(bens / "node_modules/tool/main", "1")
+    await arrives(bens / "node_modules/tool/main", "node_modules/tool/main")
     listed = {Path(ignored.path).name for ignored in (await up_to_date(ana)).ignored}
     assert listed == {".git", "env", "target", "debug.log", ".env", ".npmrc"}
     assert [ignored.path for ignored in (await up_to_date(ben)).ignored] == [str(bens / ".vscode")]
@@ -70,9 +70,7 @@ async def test_another_member_cannot_publish_an_ignored_file(
     await arrives(mals / "docs" / "diary", "private")
 
 
-async def test_ignoring_deletes_nothing_and_own_rules_need_no_consent(
-    devices: Devices, tmp_path: Path
-) -> None:
+async def test_ignoring_deletes_nothing(devices: Devices, tmp_path: Path) -> None:
     ana, ben, bens = await devices.add("ana"), await devices.add("ben"), tmp_path / "bens"
     files = dict.fromkeys(("video", "docs/raw/video", "docs/readme", RULES), "draft")
     anas = write(tmp_path / "anas", files, draft="1")
@@ -87,9 +85,11 @@ async def test_ignoring_deletes_nothing_and_own_rules_need_no_consent(
     assert not (bens / "draft").exists()
 
     write(anas, {RULES: "video"})
-    write(anas, {"video": None, "docs/raw/video": None, "docs/last": "1"})
-    for path in ("draft", "docs/last"):
-        await arrives(bens / path, "1")
+    write(anas, {"video": None, "docs/raw/video": None, "docs/last": "last"})
+    await arrives(bens / "docs/last", "last")
+    await ana.until_asked("secrets", 1)
+    await ana.sync.answer("boats/work", "share")
+    await arrives(bens / "draft", "1")
     await up_to_date(ana)
     assert (bens / "video").exists() and (bens / "docs/raw/video").exists()
 

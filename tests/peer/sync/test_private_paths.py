@@ -209,7 +209,7 @@ async def test_a_key_is_recognized_in_any_letter_case(devices: Devices, tmp_path
 
 
 @pytest.mark.parametrize("ignores_case", [False, True])
-async def test_a_path_without_ascii_letters_is_partial_only_if_the_disk_ignores_case(
+async def test_a_path_without_ascii_letters_is_held_under_another_letter_case(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, ignores_case: bool
 ) -> None:
     # Few disks know that the uppercase form of this file's name is "SS".
@@ -217,7 +217,7 @@ async def test_a_path_without_ascii_letters_is_partial_only_if_the_disk_ignores_
     if ignores_case:
         ignore_case(monkeypatch, project)
     vic = await start_victim(devices, project, exclude=["личное"])
-    assert ("Личное/ß" in await published_paths(vic, project)) is not ignores_case
+    assert "Личное/ß" not in await published_paths(vic, project)
 
 
 @pytest.mark.parametrize("ignores_case", [False, True])
@@ -233,7 +233,7 @@ async def test_another_spelling_cannot_capture_later_writes_to_a_private_path(
     written = dict.fromkeys((".AWS/credentials", "CONFIG/prod.yml", "PRIVATE/diary"), "private")
     write(project, written)
     published = await published_paths(vic, project)
-    assert published & written.keys() == (set() if ignores_case else written.keys())
+    assert not published & written.keys()
 
 
 async def test_a_file_that_has_gained_a_key_since_the_scan_does_not_follow_a_move(

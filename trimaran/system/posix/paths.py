@@ -12,7 +12,6 @@ assert sys.platform != "win32"
 
 from trimaran.system.posix.entries import ListedEntry
 
-PATTERNS_IGNORE_CASE: Final[bool] = False
 LOADED_NAMES: Final[tuple[str, ...]] = ()
 
 

@@ -20,7 +20,6 @@ from trimaran.system.windows.entries import ListedEntry
 from trimaran.system.windows.rules import name_problem as name_problem
 from trimaran.system.windows.rules import name_problems as name_problems
 
-PATTERNS_IGNORE_CASE: Final[bool] = True
 # PowerShell runs the profile in such a directory, the Command Prompt looks for a command in the current directory
 # first, and File Explorer fetches the icon of an Internet shortcut from any host.
 LOADED_NAMES: Final[tuple[str, ...]] = (

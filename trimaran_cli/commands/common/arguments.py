@@ -97,6 +97,14 @@ Exclude = Annotated[
 AllowSecret = Annotated[
     Patterns, Parameter(help="Send these files although they look secret. May be repeated.")
 ]
+Git = Annotated[
+    tuple[str, ...],
+    Parameter(
+        metavar="CHOICE",
+        help="What to do with Git working trees: skip-ignored, share-ignored, or sync for two-way folders. "
+        "Append :TREE for only one.",
+    ),
+]
 WaitTimeout = Annotated[
     Duration, Parameter(help="Give up waiting after this time, like 30m, with exit code 7.")
 ]
