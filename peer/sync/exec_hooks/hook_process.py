@@ -6,6 +6,7 @@ Each synced folder has a state file in the daemon's home, which `hook_supervisor
 from __future__ import annotations
 
 import os
+import re
 import shlex
 import subprocess
 import time
@@ -59,6 +60,12 @@ class Run(Struct, frozen=True):
             what = f"failed with exit code {self.exit_code}"
         line = printable(self.last_line)[:LINE_CHARS_MAX]
         return f"the command {what}: {line}" if line else f"the command {what}"
+
+
+def without_output(message: str) -> str:
+    """Cut a message that contains a `Run.failure` before the command's output. Returns "" for any other message."""
+    match = re.match(r".*?the command [^:]*", message)
+    return match[0] if match else ""
 
 
 def check_command(command: str, folder: Path) -> None:

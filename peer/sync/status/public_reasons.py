@@ -1,14 +1,15 @@
 """The sentences with which a device tells its group why it lacks a version.
 
 Every member can read them in `rollout`. A local message can name private files, or say what this device has found at
-an address that a member chose, which would make it a port scanner. A report therefore has only fixed text, and the last
-line of a failed hook or check, which the user has asked to run.
+an address that a member chose, which would make it a port scanner. A report therefore has only fixed text, and the exit
+code of a failed hook or check. What such a command prints may contain a credential.
 """
 
 from __future__ import annotations
 
 from typing import Final
 
+from peer.sync.exec_hooks.hook_process import without_output
 from peer.sync.planning.situation import Status
 
 UNAVAILABLE_FOLDER: Final = "the synced folder is unavailable"
@@ -72,5 +73,5 @@ _REASONS: Final = dict.fromkeys(_CONNECTION_FAILURES, NO_SOURCE) | {
 def public_reason(status: Status) -> str:
     """Return what the group may learn about a status, or "" if the status has no reason."""
     if status.code in ("hook-failed", "check-failed"):
-        return status.message
+        return without_output(status.message) or _OTHER_PROBLEM
     return _REASONS.get(status.code, _OTHER_PROBLEM) if status.message else ""

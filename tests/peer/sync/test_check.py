@@ -48,8 +48,9 @@ async def test_a_rejected_version_is_reported_and_never_deployed(devices: Device
     ana, ben, model = await deploy_first(devices, tmp_path)
     await publish(ana, tmp_path, {"config": b"other", "weights/a": b"bad"})
     (detail,) = (await fails("rollout-failed", wait(ana))).details
-    assert detail.endswith("no good")
+    assert detail.endswith("rejected by --check: the command failed with exit code 1")
     await ben.until_skipped("model", "check-failed")
+    assert (await ben.status()).synced_folders[0].skipped[0].reason.endswith("no good")
     await fails("check-failed", ben.get("boats/model", model.parent, replace=True))
     assert read(model) == FIRST
 

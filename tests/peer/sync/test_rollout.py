@@ -132,7 +132,7 @@ async def test_a_failed_hook_is_reported_and_retried_and_does_not_block_the_next
     exit_code_and_last_line = r" 3: \x1b[2Jno good"
     error = await fails("rollout-failed", wait(ana))
     assert error.exit_code == 5
-    assert "ben/" in error.message and error.details[0].endswith(exit_code_and_last_line)
+    assert "ben/" in error.message and error.details[0].endswith("the command failed with exit code 3")
     (failure,) = (await ben.until_sync(lambda report: report.command_failures)).command_failures
     assert failure.code == "hook-failed" and failure.reason.endswith(exit_code_and_last_line)
     assert (await ben.status()).synced_folders[0].command_failures

@@ -71,9 +71,10 @@ def test_hook_runs_for_every_version_despite_kills(
         for number in (1, 2, 3):
             (tmp_path / f"go-{number}").touch()
     assert log.read_text().splitlines()[2:7] == ["begin 2", "begin 2", "end two", "begin 3", "end three"]
-    why = "the command failed with exit code 3: no such table"
+    why = "the command failed with exit code 3"
     assert (failed.returncode, why in failed.stderr) == (5, True), failed.stderr
-    assert why in server.run("status").stdout
+    assert "no such table" not in failed.stdout + failed.stderr
+    assert f"{why}: no such table" in server.run("status").stdout
     assert why in server.run("rollout", "fleet/model").stdout
 
     (tmp_path / "go-4").touch()
