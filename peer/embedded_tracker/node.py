@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import asyncio
 import errno
-import re
 import shutil
 from collections.abc import AsyncIterator, Callable, Collection, Sequence
 from contextlib import asynccontextmanager, nullcontext, suppress
@@ -23,7 +22,7 @@ from typing import NamedTuple
 import msgspec
 
 from cluster.api import certificates
-from cluster.api.device import device_name, machine_id
+from cluster.api.device import machine_id
 from cluster.api.invite_links import InviteLink, hash_secret
 from cluster.api.logins import Login, verify_login
 from cluster.node.config import NodeConfig, http_address, load_config, parse_config
@@ -60,6 +59,8 @@ from trimaran.system.ownership import make_private_folder
 from trimaran.tasks import cancel_and_wait
 
 FIRST_PORT = 7000
+# Any client can read a node's id in its certificate and its status, so the id must not name the device.
+NODE_ID_PREFIX = "home-"
 ORPHAN_SECONDS_MAX = 10.0  # How long to wait for the tracker of a killed daemon to release its lock.
 HANDOVER_CHECK_SECONDS = 5.0
 
@@ -76,7 +77,7 @@ def create_tracker(options: HomeOptions, port: int | None) -> HomeOptions:
 
     Without `port` or a configured base port, the first free port from `FIRST_PORT` is used.
     """
-    config = _new_node(options, _node_id("1"), local_ip_addresses(), NodeAddress(port))
+    config = _new_node(options, f"{NODE_ID_PREFIX}1", local_ip_addresses(), NodeAddress(port))
     create_cluster([config])
     write_durably(saved_ca_path(options.home_folder), config.folder.ca.read_bytes())
     record_data_folder(options.home_folder, config.data_dir)
@@ -95,7 +96,7 @@ async def join_as_tracker(
     `user` and `login` are as in `join_cluster`. The cluster admits the node once it runs. Raises
     `ConfigError` and `TrackerError`, after which the call can be retried.
     """
-    node_id = _node_id(hash_secret(link.secret)[:4])
+    node_id = NODE_ID_PREFIX + hash_secret(link.secret)[:6]  # A retry must use the same id.
     config = _new_node(options, node_id, local_ip_addresses([http_address(link.tracker).host]), address)
     assert options.ca_file is not None, "the link's pin was compared with it"
     await join_cluster(
@@ -129,12 +130,6 @@ def delete_tracker(home: Path, node_id: str) -> None:
             folder.rename(deleted)
             sync_folder(home)
             shutil.rmtree(deleted)
-
-
-def _node_id(suffix: str) -> str:
-    """Name a node after its device, so that users can tell where it runs. `suffix` separates devices with one name."""
-    device = re.sub(r"[^a-z0-9]+", "-", device_name().lower()).strip("-")[:40]
-    return f"{device or 'node'}-{suffix}"
 
 
 def choose_port(options: HomeOptions, port: int | None) -> int:

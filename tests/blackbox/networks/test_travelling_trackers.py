@@ -123,7 +123,7 @@ def test_two_laptops_in_cafes_sync_through_a_tracker_without_the_folder(internet
     ben.answer("sync", "remove", "crew/work")
     team.go_to_cafe(ana)
     team.check_sync(ana, cho)
-    ben.answer("cluster", "move-leader", "ana-1")
+    ben.answer("cluster", "move-leader", "home-1")
     team.go_to_cafe(cho)
     team.check_sync(ana, cho)
 
@@ -147,7 +147,7 @@ def test_a_laptop_without_a_port_joins_while_the_leader_is_in_a_cafe(internet: I
     team.add_trackers(ben)
     team.go_to_cafe(ana)
     team.check_sync(ana, ben, cho)
-    ben.answer("cluster", "move-leader", "ana-1")
+    ben.answer("cluster", "move-leader", "home-1")
     team.add_trackers(cho)
     team.close_lid(ana)
     team.check_sync(ben, cho)
@@ -262,6 +262,6 @@ def test_a_tracker_can_leave_over_a_slow_link_after_a_logout(internet: Internet)
     ana, ben = team.add("ana"), team.add("ben")
     team.add_trackers(ben)
     assert "still runs a tracker" in ben.person.run("logout").stderr
-    assert ben.answer("cluster", "leave", "--yes")["remaining"] == ["ana-1"]
+    assert ben.answer("cluster", "leave", "--yes")["remaining"] == ["home-1"]
     assert len(ana.tracker_status()["nodes"]) == 1
     assert not list(ben.person.home.rglob("ca.key"))

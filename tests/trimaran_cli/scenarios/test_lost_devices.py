@@ -71,7 +71,7 @@ def test_an_own_device_that_was_already_removed(studio: list[Person]) -> None:
     desktop.answer("stop")
     laptop.answer("device", "remove", "desktop")
     lost = laptop.answer("device", "lost", "desktop")
-    assert (lost["node_ids"], lost["is_ca_rotated"]) == (["desktop-1"], True)
+    assert (lost["node_ids"], lost["is_ca_rotated"]) == (["home-1"], True)
     assert_evicted(desktop, laptop, nas)
     spare.answer("join", lost["link"])
     assert {listed["name"] for listed in nas.answer("device", "list")} == {"laptop", "nas", "spare"}

@@ -83,7 +83,7 @@ def test_three_devices_tolerate_the_loss_of_any_one(person: Callable[[str], Pers
     assert ben.rejection("device", "lost", "bens")[0] == Exit.CONFLICT
     old_ca = (ben.home / "tracker/ca/ca.key").read_bytes()
     lost = ben.answer("device", "lost", "ana/anas")
-    assert (lost["node_ids"], lost["is_ca_rotated"]) == (["anas-1"], True)
+    assert (lost["node_ids"], lost["is_ca_rotated"]) == (["home-1"], True)
     assert (
         old_ca
         != (ben.home / "tracker/ca/ca.key").read_bytes()

@@ -7,10 +7,12 @@ import os
 import re
 import signal
 import socket
+import ssl
 import subprocess
 import threading
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import closing, suppress
+from http.client import HTTPSConnection
 from pathlib import Path
 
 import pytest
@@ -19,7 +21,7 @@ from cluster.api.invite_links import parse_invite_link
 from cluster.node.config import http_address, load_config
 from testkit.cli_users import Person, install_startup_code
 from testkit.network.ports import free_base_port, free_ports
-from testkit.waiting import until
+from testkit.waiting import HANG_SECONDS, until, wait_until
 from trimaran.home import lock_holder
 
 
@@ -32,6 +34,18 @@ def move_to_another_network(tracker: Path) -> None:
 def test_start_needs_only_a_name_and_stores_the_password_privately(ana: Person) -> None:
     assert ana.answer("status").items() >= {"user": "ana", "signed_in": True}.items()
     assert (ana.home / "login.pem").stat().st_mode & 0o777 == 0o600
+
+
+def test_only_the_team_learns_the_name_of_the_trackers_device(person: Callable[[str], Person]) -> None:
+    hal = Person(person("hal").home, variables={"TRIMARAN_MACHINE": "millers-laptop"})
+    hal.answer("start", "--name", "hal", "--base-port", str(free_base_port(1)))
+    port = load_config(hal.home / "tracker").http_listen.port
+    with closing(HTTPSConnection("127.0.0.1", port, context=ssl._create_unverified_context())) as connection:
+        connection.request("GET", "/v1/status")
+        public = connection.sock.getpeercert(binary_form=True) + connection.getresponse().read()
+    assert b"home-1" in public and b"miller" not in public
+    shown = "home-1 runs on hal's millers-laptop."
+    wait_until(lambda: shown in hal.run("cluster", "status").stdout, HANG_SECONDS, "the device is named")
 
 
 def test_second_start_finds_the_running_daemon(ana: Person) -> None:

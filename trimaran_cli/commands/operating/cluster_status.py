@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from cluster.client.faults import REPLACEMENT
 from cluster.client.survey import ClusterStatus, NodeStatus
+from trimaran.formatting import format_device
 from trimaran.hints import command_line
 from trimaran_cli.output import Output, problem_lines
 
@@ -29,6 +30,9 @@ def print_status(out: Output, status: ClusterStatus) -> None:
         ("NODE", "ADDRESS", "ROLE", "VERSION", "APPLIED", "LAG", "STATE"),
         map(_node_row, status.nodes),
         empty="The cluster has no nodes.",
+    )
+    out.lines(
+        *(f"{node.id} runs on {format_device(node.user, node.device)}." for node in status.nodes if node.user)
     )
     # The reasons are too long for a column on an 80-column terminal.
     out.lines(*(f"{node.id}: {INDIRECT}" for node in status.nodes if node.is_indirect))
