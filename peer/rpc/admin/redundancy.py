@@ -27,7 +27,7 @@ from trimaran import reports as r
 from trimaran.errors import (
     TrimaranError,
 )
-from trimaran.formatting import add_replica_command, format_count, format_names, printable
+from trimaran.formatting import add_replica_command, format_count, format_device, format_names, printable
 from trimaran.hints import SWITCH_LABEL, command_line
 from trimaran.rpc.replicas import Replicas
 
@@ -68,8 +68,9 @@ def tracker_redundancy_problem(cluster: ClusterStatus, reader: Reader) -> _Fault
             missing_trackers=3 - len(voters) if any(node.is_in_home for node in voters) else 0,
         )
     spare = min(reversed(colocated), key=lambda node: node.role == "leader")  # The leader cannot be removed.
+    device = f" ({format_device(spare.user, spare.device)})" if spare.user else ""
     return _Fault(
-        f"trackers {format_names([node.id for node in colocated])} run on the same device",
+        f"trackers {format_names([node.id for node in colocated])} run on the same device{device}",
         f"Run `{invite}`{where}, use the invite on another device, and then run: {command_line('cluster remove', spare.id)}",
     )
 

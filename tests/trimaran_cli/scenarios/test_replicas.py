@@ -94,7 +94,7 @@ def test_three_devices_tolerate_the_loss_of_any_one(person: Callable[[str], Pers
         "admitted"
     ]
     assert dan.answer("status")["user"] == "dan"
-    together = re.compile(r"trackers chos-\w+, chos-\w+ run on the same device")
+    together = re.compile(r"trackers home-\w+, home-\w+ run on the same device \(\w+'s chos\)")
     wait_until(lambda: together.search(redundancy(ben)), 60, "two trackers on one device")
 
     cho.answer("rm", "crew/film.mkv")

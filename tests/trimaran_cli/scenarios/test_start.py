@@ -21,7 +21,8 @@ from cluster.api.invite_links import parse_invite_link
 from cluster.node.config import http_address, load_config
 from testkit.cli_users import Person, install_startup_code
 from testkit.network.ports import free_base_port, free_ports
-from testkit.waiting import HANG_SECONDS, until, wait_until
+from testkit.processes import wait_until
+from testkit.waiting import HANG_SECONDS, until
 from trimaran.home import lock_holder
 
 
