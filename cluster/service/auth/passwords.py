@@ -5,9 +5,11 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import secrets
+import unicodedata
 from collections import OrderedDict
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from typing import Final
 
 from argon2 import PasswordHasher, Type
@@ -44,7 +46,7 @@ class Passwords:
     async def hash(
         self, password: str, *, owner: str, user: str, request_id: str, is_registration: bool = False
     ) -> str:
-        """Return the password's hash as a PHC string. Raises `ProblemError` if the queue is full.
+        """Return the hash of the password in NFC, as a PHC string. Raises `ProblemError` if the queue is full.
 
         The salt is derived from the request id, which has 74 random bits, so a retry produces the same hash
         on every node. Registrations may fill only half of the queue, and a login waits for at most one of
@@ -53,7 +55,7 @@ class Passwords:
         salt = hashlib.sha256(f"trimaran password\0{request_id}\0{user}".encode("utf-8", "surrogatepass"))
 
         def work() -> str:
-            return self._hasher.hash(password, salt=salt.digest()[:16])
+            return self._hasher.hash(unicodedata.normalize("NFC", password), salt=salt.digest()[:16])
 
         if is_registration:
             # All registrations also share one quota. Its name starts with "/", which no user name does.
@@ -71,10 +73,10 @@ class Passwords:
         exists = bool(password_hash)
 
         def work() -> bool:
-            try:
-                return self._hasher.verify(password_hash or self._dummy_hash, password) and exists
-            except Argon2Error, InvalidHashError:
-                return False
+            for spelling in _spellings(password):
+                with suppress(Argon2Error, InvalidHashError):
+                    return self._hasher.verify(password_hash or self._dummy_hash, spelling) and exists
+            return False
 
         with self._queue.reserve(owner, {}):
             return await self._run(work)
@@ -84,6 +86,15 @@ class Passwords:
 
     def close(self) -> None:
         self._executor.shutdown(wait=False, cancel_futures=True)
+
+
+def _spellings(password: str) -> list[str]:
+    """Return the forms in which a password may have been hashed.
+
+    Hashes from before release 1.3 cover the text as it arrived, even with the byte order mark of a piped file.
+    """
+    composed, decomposed = (unicodedata.normalize(form, password) for form in ("NFC", "NFD"))
+    return list(dict.fromkeys([composed, password, decomposed, f"\ufeff{password}"]))
 
 
 class SignInThrottle:
