@@ -153,9 +153,16 @@ def usage_error(message: str, hint: str = "", *, code: str = "usage") -> Trimara
     return UsageError(message, code=code, hint=hint)
 
 
-def not_utf8_error(error: UnicodeEncodeError) -> TrimaranError:
+def not_utf8_error(path: str = "") -> TrimaranError:
+    """Return the error for text that cannot be encoded. It quotes only a path, because other text may be a password."""
+    if path:
+        return usage_error(
+            f"{path[:300]!r} is not valid UTF-8.", "Rename it, or choose another.", code="not-utf8"
+        )
     return usage_error(
-        f"{error.object[:300]!r} is not valid UTF-8.", "Rename it, or choose another.", code="not-utf8"
+        "An argument or a variable is not valid UTF-8.",
+        "Pass it as UTF-8. If it names a file, rename that.",
+        code="not-utf8",
     )
 
 

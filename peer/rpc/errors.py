@@ -55,7 +55,7 @@ def user_error(error: BaseException, home: Path) -> TrimaranError:
     if isinstance(error, LinkError):
         return usage_error(error.message, error.hint)
     if isinstance(error, UnicodeEncodeError):  # An argument could not be encoded for a tracker or a peer.
-        return not_utf8_error(error)
+        return not_utf8_error()
     if (node_error := _tracker_node_error(error)) is not None:
         return node_error
     if (

@@ -167,3 +167,22 @@ def test_a_file_name_is_not_taken_for_a_host_name(
     Path("trackers.txt").write_text("localhost:7000\n")
     assert dispatch([*command.split(), "trackers.txt", "--home", "home"]) == 2
     assert "is a file" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        ("login", "ana", "hunter22"),
+        ("login", "ana", "--password=hunter22"),
+        ("register", "ana", "--password", "hunter22"),
+        ("passwd", "--password-stdin=hunter22"),
+        ("cluster", "user", "reset", "ana", "hunter22"),
+    ],
+)
+def test_a_password_among_the_arguments_is_not_printed(
+    words: tuple[str, ...], capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert dispatch(words) == Exit.USAGE
+    printed = capsys.readouterr()
+    assert "no password as an argument" in printed.err
+    assert "hunter22" not in printed.out + printed.err

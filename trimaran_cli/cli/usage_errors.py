@@ -2,9 +2,17 @@
 
 from __future__ import annotations
 
+import inspect
 from collections.abc import Sequence
 
-from cyclopts import CycloptsError, MissingArgumentError, UnknownCommandError, UnusedCliTokensError
+from cyclopts import (
+    CoercionError,
+    CycloptsError,
+    MissingArgumentError,
+    UnknownCommandError,
+    UnknownOptionError,
+    UnusedCliTokensError,
+)
 
 from trimaran.errors import TrimaranError, usage_error
 
@@ -31,6 +39,13 @@ def _message(error: CycloptsError) -> str:
             return f"{error.keyword} needs a value."
         if error.argument is not None:
             return f"`{command}` needs {error.argument.name}."
+    if isinstance(error, UnusedCliTokensError | UnknownOptionError | CoercionError) and _takes_password(
+        error
+    ):
+        # The rejected word may be the password, so the message does not quote it.
+        return (
+            f"`{command}` got an unknown option or too many arguments. It takes no password as an argument."
+        )
     if isinstance(error, UnusedCliTokensError) and error.unused_tokens:
         # `share *` may have thousands, so name only the first.
         return f'Too many arguments, from "{error.unused_tokens[0]}" on.'
@@ -43,3 +58,7 @@ def _message(error: CycloptsError) -> str:
             return f"`{command}` needs a subcommand: {subcommands}"
         return message if "Did you mean" in message else f"{message} `{command}` has: {subcommands}"
     return text if text.endswith((".", "?", "!")) else f"{text}."
+
+
+def _takes_password(error: CycloptsError) -> bool:
+    return error.target is not None and "password_stdin" in inspect.signature(error.target).parameters
