@@ -11,6 +11,9 @@ from __future__ import annotations
 import base64
 import hashlib
 import ssl
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext
 from pathlib import Path
 from typing import Protocol, cast
 
@@ -22,6 +25,8 @@ from cryptography.hazmat.primitives.asymmetric.types import PublicKeyTypes
 from cryptography.x509.oid import NameOID
 
 from trimaran.system.durable_files import write_durably
+from trimaran.system.temporary_files import temporary_directory
+from trimaran.text_files import NotTextError, decode_text
 
 CA_NAME = "Trimaran cluster "  # The prefix of a cluster CA's common name. The cluster id follows.
 NODE_URI = "trimaran:node:"
@@ -69,11 +74,28 @@ def parse_key(data: bytes, where: str) -> ec.EllipticCurvePrivateKey:
 
 
 def read_file(path: Path, what: str) -> bytes:
-    """Return the content of a file. Raises `CertificateError`; `what` names the content in it."""
+    """Return the text of a PEM file as UTF-8. Raises `CertificateError`; `what` names the content in it."""
     try:
-        return path.read_bytes()
-    except OSError as error:
-        raise CertificateError(f"cannot read the {what} {path}: {error.strerror}") from error
+        return decode_text(path.read_bytes()).encode()
+    except (OSError, NotTextError) as error:
+        raise CertificateError(f"cannot read the {what} {path}: {_reason(error)}") from error
+
+
+@contextmanager
+def _for_openssl(path: Path) -> Iterator[str]:
+    """Yield the name of a PEM file in UTF-8, which OpenSSL needs. Raises `OSError` and `NotTextError`.
+
+    A file in another encoding gets a temporary copy, which only this user can read.
+    """
+    data = path.read_bytes()
+    pem = decode_text(data).encode()
+    if pem == data or (directory := temporary_directory()) is None:
+        yield str(path)
+        return
+    with tempfile.NamedTemporaryFile(dir=directory, delete_on_close=False) as copy:
+        copy.write(pem)
+        copy.close()
+        yield copy.name
 
 
 def load_key(path: Path) -> ec.EllipticCurvePrivateKey:
@@ -209,8 +231,9 @@ def tracker_context(ca: Path | None, client_certificate: tuple[Path, Path] | Non
     replaces the host name check with a role check.
     """
     try:
-        context = ssl.create_default_context(ssl.Purpose.SERVER_AUTH, cafile=str(ca) if ca else None)
-    except (OSError, ssl.SSLError) as error:
+        with _for_openssl(ca) if ca else nullcontext() as cafile:
+            context = ssl.create_default_context(ssl.Purpose.SERVER_AUTH, cafile=cafile)
+    except (OSError, NotTextError) as error:
         raise CertificateError(f"cannot use {ca} as the cluster's CA: {_reason(error)}") from error
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     # The name constraints on a peer CA apply only to subject alternative names, so the common name must not
@@ -269,23 +292,25 @@ def trust_cas(context: ssl.SSLContext, ca: Path, own_certificate: Path) -> None:
     here, because the cluster identifies nodes, operators and peers by their own keys.
     """
     try:
-        context.load_verify_locations(cafile=str(ca))
+        with _for_openssl(ca) as cafile:
+            context.load_verify_locations(cafile=cafile)
         chain = parse_certificates(own_certificate.read_bytes())
         if chain and chain[-1].subject == chain[-1].issuer:
             context.load_verify_locations(cadata=chain[-1].public_bytes(serialization.Encoding.DER))
-    except (OSError, ssl.SSLError) as error:
+    except (OSError, NotTextError) as error:
         raise CertificateError(f"cannot use {ca} as the cluster's CA: {_reason(error)}") from error
 
 
 def load_chain(context: ssl.SSLContext, certificate: Path, key: Path) -> None:
     """Load a certificate chain and its key. A context that is in use presents them from the next handshake."""
     try:
-        context.load_cert_chain(str(certificate), str(key))
-    except (OSError, ssl.SSLError) as error:
+        with _for_openssl(certificate) as certificate_file, _for_openssl(key) as key_file:
+            context.load_cert_chain(certificate_file, key_file)
+    except (OSError, NotTextError) as error:
         raise CertificateError(
             f"cannot use the certificate {certificate} with the key {key}: {_reason(error)}"
         ) from error
 
 
-def _reason(error: OSError) -> str:
-    return error.strerror or str(error)
+def _reason(error: OSError | NotTextError) -> str:
+    return getattr(error, "strerror", None) or str(error)

@@ -123,7 +123,8 @@ class TrustedCa(ssl.SSLContext):
                 offered.subject == current.subject
                 and offered.not_valid_before_utc > current.not_valid_before_utc
             ):
-                if self._ca.read_text() != ca_pem:  # Another client may have replaced the file already.
+                # Another client may have replaced the file already.
+                if self._ca.read_bytes() != ca_pem.encode():
                     write_durably(self._ca, ca_pem.encode())
                 self._load()
         except (OSError, certificates.CertificateError) as error:

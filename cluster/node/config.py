@@ -30,6 +30,7 @@ from cluster.raft.settings import RaftSettings
 from cluster.service.settings import ServiceSettings
 from trimaran.network.addresses import join_host_port
 from trimaran.system.other_users import require_access
+from trimaran.text_files import NotTextError, decode_text
 
 PREFIX = "TRIMARAN_"
 LOG_LEVELS = ("debug", "info", "warning", "error")
@@ -243,12 +244,12 @@ def _convert(overrides: Mapping[str, _Setting], types: Mapping[str, Any]) -> Ite
 
 def _read_toml(path: Path) -> dict[str, Any]:
     try:
-        table = tomllib.loads(path.read_text(encoding="utf-8"))
+        table = tomllib.loads(decode_text(path.read_bytes()))
     except FileNotFoundError:
         return {}
     except OSError as error:
         raise ConfigError(f"cannot read {path}: {error.strerror}") from error
-    except (tomllib.TOMLDecodeError, UnicodeDecodeError) as error:
+    except (tomllib.TOMLDecodeError, NotTextError) as error:
         raise ConfigError(f"{path} is not TOML: {error}") from error
     for key in table:
         if key not in (*_REQUIRED, *_DEFAULTS, *_TABLES):

@@ -13,7 +13,7 @@ from cryptography import x509
 from cryptography.exceptions import InvalidSignature
 
 from cluster.api.certificate_authority import certificate_to_pem
-from cluster.api.certificates import CertificateError, load_key, parse_certificates
+from cluster.api.certificates import CertificateError, load_key, parse_certificates, read_file
 from cluster.api.invite_links import ca_pin_from_pem
 from peer.home.home import Home
 from trimaran.home import load_ca_pins, save_ca_pins
@@ -26,7 +26,7 @@ def update_ca_pins(home: Home, ca: Path | None) -> list[str]:
     """
     saved, pins = load_ca_pins(home.folder), []
     with suppress(OSError, CertificateError):
-        authorities = parse_certificates(ca.read_bytes()) if ca else []
+        authorities = parse_certificates(read_file(ca, "CA certificate")) if ca else []
         chain = parse_certificates(home.certificate_file.read_bytes())
         # A tracker can also respond with the public chain of a device in another cluster.
         if chain and chain[0].public_key() == load_key(home.key_file).public_key():

@@ -102,7 +102,7 @@ async def join_as_tracker(
     await join_cluster(
         config,
         inviters=[link.tracker, *link.other_trackers],
-        ca_pem=options.ca_file.read_text(),
+        ca_pem=certificates.read_file(options.ca_file, "CA certificate").decode(),
         secret=link.secret,
         user=user,
         login=login,

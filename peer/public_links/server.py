@@ -26,12 +26,14 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import Executor, ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import partial
+from pathlib import Path
 from typing import Final
 from urllib.parse import quote, unquote, urlsplit
 
 from aiohttp import web
 from msgspec.structs import replace
 
+from cluster.api.certificates import CertificateError, load_chain
 from peer.errors import cannot_listen_error
 from peer.home.records import GroupKey
 from peer.manifest import FileEntry, FolderEntry, LinkEntry, Manifest
@@ -401,10 +403,10 @@ def _tls_context(address: PublicLinkAddress) -> ssl.SSLContext:
         )
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
     try:
-        context.load_cert_chain(address.certificate, address.key or None)
-    except (OSError, ValueError) as error:
+        load_chain(context, Path(address.certificate), Path(address.key or address.certificate))
+    except (CertificateError, ValueError) as error:
         raise UsageError(
-            f"The certificate for public links {address.certificate} cannot be used: {getattr(error, 'strerror', None) or error}.",
+            f"The certificate for public links is not usable: {error}.",
             code="bad-certificate",
             hint="Set link_cert to a certificate with its chain, and link_key to its key, both as PEM.",
         ) from error

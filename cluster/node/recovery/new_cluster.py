@@ -19,7 +19,13 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from cluster.api.certificates import CertificateError, key_fingerprint, load_certificate, parse_certificate
+from cluster.api.certificates import (
+    CertificateError,
+    key_fingerprint,
+    load_certificate,
+    parse_certificate,
+    read_file,
+)
 from cluster.api.snapshot_file import SnapshotDescription
 from cluster.client.address_updates import STATUS_SECONDS_MAX
 from cluster.client.client import FoundNode, TrackerClient
@@ -136,9 +142,9 @@ def _saved_authority(
     """Return a snapshot's CA, with the key from the file `ca_key`, or else from the snapshot. Raises `ConfigError`."""
     if ca_key is not None:
         try:
-            key_pem = ca_key.read_bytes()
-        except OSError as error:
-            raise ConfigError(f"{ca_key} cannot be read: {error.strerror}", field="ca_key") from error
+            key_pem = read_file(ca_key, "CA key")
+        except CertificateError as error:
+            raise ConfigError(str(error), field="ca_key") from error
     elif description.sealed_ca_key:
         key_pem = unseal(description.sealed_ca_key, passphrase)
     else:

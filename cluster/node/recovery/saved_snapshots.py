@@ -12,7 +12,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from cluster.api.certificates import CertificateError, parse_certificate
+from cluster.api.certificates import CertificateError, parse_certificate, read_file
 from cluster.api.snapshot_file import SnapshotDescription, SnapshotFile, SnapshotFileError, encode
 from cluster.client.client import TrackerClient
 from cluster.node.certificates.authority import ClusterAuthority
@@ -72,8 +72,9 @@ async def save_snapshot(
 
 def _read_ca_key(ca_key: Path, ca_pem: str) -> bytes:
     """Return the content of the file. Raises `NodeConflictError` if a restore would reject this CA key."""
+    key_pem = read_file(ca_key, "CA key")
     try:
-        return ClusterAuthority.parse(ca_key.read_bytes(), parse_certificate(ca_pem)).key_pem
+        return ClusterAuthority.parse(key_pem, parse_certificate(ca_pem)).key_pem
     except CertificateError as error:
         raise NodeConflictError(
             f"{ca_key} is not the key of the cluster's current CA",

@@ -47,7 +47,11 @@ from trimaran.system.ownership import make_private_folder
 
 def matches_ca_pin(options: HomeOptions, link: InviteLink) -> bool:
     ca = options.ca_file
-    return ca is not None and ca.exists() and ca_pin_from_pem(ca.read_bytes()) == link.pin
+    return (
+        ca is not None
+        and ca.exists()
+        and ca_pin_from_pem(certificates.read_file(ca, "CA certificate")) == link.pin
+    )
 
 
 async def refresh_ca(options: HomeOptions) -> None:

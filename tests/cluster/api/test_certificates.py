@@ -386,3 +386,14 @@ def test_the_signature_of_a_request_is_verified_only_for_the_expected_key_type(
     with pytest.raises(CertificateError):
         certs.verify_csr("")
     assert is_signature_valid.call_count == verifications
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_certificates_and_keys_from_windows_are_read(tmp_path: Path, encoding: str) -> None:
+    files = Files(tmp_path)
+    certificate, key = files.operator("ana")
+    for path in (files.ca, certificate, key):
+        path.write_bytes(path.read_text().replace("\n", "\r\n").encode(encoding))
+    assert len(certs.tracker_context(files.ca, (certificate, key)).get_ca_certs()) == 1
+    assert len(certs.peer_server_context(files.ca, certificate, key).get_ca_certs()) == 1
+    assert certs.load_certificate(certificate).public_key() == certs.load_key(key).public_key()

@@ -159,3 +159,9 @@ def test_settings_reference_is_up_to_date() -> None:
     assert not [line for line in generator["page"]().splitlines() if line.endswith("|  |")], (
         "a setting without a meaning"
     )
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "cp1252"])
+def test_a_file_from_windows_is_read(tmp_path: Path, encoding: str) -> None:
+    DataFolder(tmp_path).settings.write_bytes('# für Tests\r\nlog_level = "debug"\r\n'.encode(encoding))
+    assert load_config(tmp_path, flags=FLAGS, environment={}).log_level == "debug"
