@@ -31,6 +31,7 @@ from trimaran.home import (
     keep_daemon_for_cache,
     lock_holder,
 )
+from trimaran.pasted_links import find_link
 from trimaran.rpc.cache import Cache, cache_directory, cache_errors
 from trimaran.settings import CLUSTER_KEYS, HomeOptions, is_cluster_of_home
 from trimaran.values import exact_pattern, parse_path_in_group, split_version, strip_scheme
@@ -141,7 +142,7 @@ def _cluster_pins(caller: Caller, home: Path, root: Path) -> set[str] | None:
     options, own = caller.options, home_ca_pins(home, root)
     is_new_home = own <= {UNKNOWN_PIN}  # No daemon of this release has run in it.
     if caller.key:
-        key_pin = caller.key.rpartition("/")[2] or "none"
+        key_pin = find_link(caller.key).fields.rpartition("/")[2] or "none"
         return {key_pin, *own} if key_pin in own or is_new_home else {key_pin}
     if is_new_home and not os.path.exists(home / SIGN_IN_FILE):
         return None

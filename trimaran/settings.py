@@ -24,6 +24,7 @@ from msgspec import Struct
 from trimaran.errors import TrimaranError, usage_error
 from trimaran.home import CONFIG_FILE, HOME_FORMAT, expand_path, home_folder, saved_ca_path
 from trimaran.system.ownership import reject_foreign_home, reject_foreign_owner
+from trimaran.text_files import NotTextError, decode_text
 from trimaran.values import (
     parse_address,
     parse_boolean,
@@ -31,6 +32,8 @@ from trimaran.values import (
     parse_log_level,
     parse_port,
     parse_rate,
+    parse_saved_rate,
+    parse_saved_size,
     parse_size,
     parse_url_setting,
     parse_urls,
@@ -43,6 +46,8 @@ class Setting(NamedTuple):
     parse: Callable[[str], Any]  # Returns the typed value. Raises `UsageError`.
     default: str
     help: str
+    # The stricter parser for a value that a user types, if some values that a file may contain are ambiguous.
+    parse_typed: Callable[[str], Any] | None = None
 
 
 def absolute_path(text: str) -> str:
@@ -67,18 +72,26 @@ SETTINGS: Final = {
         parse_boolean, "true", "Find a tracker whose public address has changed in the BitTorrent DHT."
     ),
     "base_port": Setting(parse_port, "0", "The port of a tracker that start or join creates; 0 picks one."),
-    "limit_upload": Setting(parse_rate, "0", "Upload limit per second, like 20M; 0 is unlimited."),
-    "limit_download": Setting(parse_rate, "0", "Download limit per second, like 20M; 0 is unlimited."),
+    "limit_upload": Setting(
+        parse_saved_rate, "0", "Upload limit per second, like 20M; 0 is unlimited.", parse_rate
+    ),
+    "limit_download": Setting(
+        parse_saved_rate, "0", "Download limit per second, like 20M; 0 is unlimited.", parse_rate
+    ),
     "history_size": Setting(
-        lambda text: None if text == "auto" else parse_size(text),
+        lambda text: None if text == "auto" else parse_saved_size(text),
         "auto",
         "Space for old versions, like 20G; 0 is unlimited. auto is a tenth of the free space, up to 10G.",
+        lambda text: None if text == "auto" else parse_size(text),
     ),
     "cache_dir": Setting(
         absolute_path, "", "The directory for the versions that cached_path returns, if not in the home."
     ),
     "cache_size": Setting(
-        parse_size, "50G", "Space for the versions that cached_path returns; 0 is unlimited."
+        parse_saved_size,
+        "50G",
+        "Space for the versions that cached_path returns; 0 is unlimited.",
+        parse_size,
     ),
     "notifications": Setting(parse_boolean, "true", "Show a desktop notification when you are needed."),
     "log_level": Setting(parse_log_level, "info", "What peer.log records: error, warning, info or debug."),
@@ -91,7 +104,7 @@ SETTINGS: Final = {
 CLUSTER_KEYS: Final = frozenset({"trackers", "ca"})
 PATH_KEYS: Final = frozenset(key for key, setting in SETTINGS.items() if setting.parse is absolute_path)
 KEY_VARIABLES = ("TRIMARAN_KEY", "TRIMARAN_KEY_FILE")
-_KEY_CHARS_MAX = 8192
+_KEY_BYTES_MAX = 16_384
 
 Source = Literal["flag", "environment", "file", "default"]
 
@@ -103,10 +116,18 @@ class ConfigEntry(Struct, frozen=True):
     value: str
     source: Source
 
-    def parse(self) -> Any:
-        """Return the typed value. Raises `UsageError`, which names the setting and its source."""
+    def parse(self, *, is_new: bool = False) -> Any:
+        """Return the value. Raises `UsageError`, which names the setting and its source.
+
+        `is_new` says that a user has just given the value, which then must not be ambiguous.
+        """
         try:
-            return find_setting(self.key).parse(self.value)
+            setting = find_setting(self.key)
+            return (
+                setting.parse_typed(self.value)
+                if is_new and setting.parse_typed
+                else setting.parse(self.value)
+            )
         except TrimaranError as error:
             origin = (
                 environment_variable(self.key)
@@ -166,7 +187,7 @@ class HomeOptions:
         """Return these options with the given flags as overrides. Empty flags are ignored. Raises `UsageError`."""
         entries = {key: ConfigEntry(key, as_text(value), "flag") for key, value in flags.items() if value}
         for entry in entries.values():
-            entry.parse()
+            entry.parse(is_new=True)
         return replace(self, overrides=self.overrides | entries)
 
     def entries(self) -> dict[str, ConfigEntry]:
@@ -196,7 +217,7 @@ class HomeOptions:
         options = replace(self, home=home.as_posix(), config=config, overrides=overrides)
         options = options.with_flags(trackers=self.trackers, ca=absolute_path(self.ca))
         for entry in options.overrides.values():
-            entry.parse()  # This raises for an invalid value.
+            entry.parse(is_new=entry.source != "file")  # This raises for an invalid value.
             if entry.key in PATH_KEYS and entry.value:
                 reject_foreign_owner(Path(entry.value))
         return options.reloaded()
@@ -224,10 +245,18 @@ def is_cluster_of_home(options: HomeOptions) -> bool:
     """
     saved = load_home_options(options.home_folder)
     ca_paths = [Path(path) for path in (saved.ca, saved_ca_path(options.home_folder)) if path]
-    own_certificates = [path.read_bytes() for path in ca_paths if path.exists()]
-    if own_certificates:
-        return options.ca_file is not None and options.ca_file.read_bytes() in own_certificates
+    if own_files := [path for path in ca_paths if path.exists()]:
+        ca = options.ca_file
+        return ca is not None and any(is_same_ca(ca, path) for path in own_files)
     return not saved.tracker_urls or set(options.tracker_urls) <= set(saved.tracker_urls)
+
+
+def is_same_ca(first: Path, second: Path) -> bool:
+    """Return whether two PEM files have the same text, whatever their encodings and line breaks. Raises `OSError`."""
+    try:
+        return decode_text(first.read_bytes()).split() == decode_text(second.read_bytes()).split()
+    except NotTextError:
+        return False
 
 
 def key_in_environment() -> str:
@@ -242,11 +271,15 @@ def key_in_environment() -> str:
     if key or not path:
         return key
     try:
-        with Path(path).expanduser().open(encoding="utf-8", errors="replace") as file:
-            key = file.read(_KEY_CHARS_MAX).strip()
-    except OSError as error:  # The error omits the path, which may be the key itself by mistake.
+        with Path(path).expanduser().open("rb") as file:
+            key = decode_text(file.read(_KEY_BYTES_MAX)).strip()
+    except (
+        OSError,
+        NotTextError,
+    ) as error:  # The error omits the path, which may be the key itself by mistake.
+        reason = error.strerror if isinstance(error, OSError) else error
         raise usage_error(
-            f"The file in TRIMARAN_KEY_FILE cannot be read: {error.strerror}.",
+            f"The file in TRIMARAN_KEY_FILE cannot be read: {reason}.",
             "Name a file that holds the key.",
         ) from None
     if not key:
@@ -273,12 +306,12 @@ def _read_file(path: Path, home: Path) -> dict[str, ConfigEntry]:
     An unknown setting is a typing error, unless a later release has used the home and may know the setting.
     """
     try:
-        table = tomllib.loads(path.read_text(encoding="utf-8"))
+        table = tomllib.loads(decode_text(path.read_bytes()))
     except FileNotFoundError, NotADirectoryError:
         return {}
     except OSError as error:
         raise usage_error(f"The settings file {path} cannot be read: {error.strerror}.") from error
-    except (tomllib.TOMLDecodeError, UnicodeDecodeError) as error:
+    except (tomllib.TOMLDecodeError, NotTextError) as error:
         raise usage_error(f"The settings file {path} is not valid TOML: {error}.") from error
     entries = {}
     for key, value in table.items():

@@ -1,6 +1,7 @@
 """Parsers for user input: rates, sizes, durations, URLs, addresses and the names of shares.
 
-Invalid input raises `UsageError`, with a hint that shows the expected form.
+Invalid input raises `UsageError`, with a hint that shows the expected form. So does ambiguous input, unless
+it comes from a settings file, whose values must keep their meaning.
 """
 
 from __future__ import annotations
@@ -13,8 +14,9 @@ from enum import Enum, auto
 from typing import Final
 from urllib.parse import urlsplit
 
-from trimaran.errors import usage_error
+from trimaran.errors import TrimaranError, usage_error
 from trimaran.hints import command_line
+from trimaran.pasted_links import find_link
 
 RATE_MAX: Final = 1 << 40  # In bytes per second.
 _RATE = re.compile(r"(\d+(?:\.\d+)?)\s*([kmg]?)(?:i?b)?(?:/s)?", re.IGNORECASE)
@@ -23,11 +25,53 @@ _TIME = re.compile(r"(\d{1,9})([smhdw])")
 _TIME_UNITS = {"s": 1, "m": 60, "h": 3600, "d": 86_400, "w": 7 * 86_400}
 _SIZE = re.compile(r"(\d{1,9}(?:\.\d{1,9})?)\s*([kmgt]?)(?:i?b)?", re.IGNORECASE)
 _SIZE_UNITS = _RATE_UNITS | {"t": 1 << 40}
+_NUMBER_AND_UNIT = re.compile(r"([\d.]+)\s*(\S*)")
+_BITS = re.compile(r"([\d.]+)\s*([kmgKMG]?)[iI]?b(?:/[sS])?")
+_THOUSANDS = re.compile(r"[1-9]\d{0,2}\.\d{3}")
+# A smaller number without a unit is more likely to mean kilobytes per second, or megabytes, than bytes.
+_BARE_RATE_MIN: Final = 100_000
+_BARE_SIZE_MIN: Final = 1_000_000
 BOOLEANS = dict.fromkeys(("1", "true", "yes", "on"), True) | dict.fromkeys(("0", "false", "no", "off"), False)
 _VERSION = re.compile(r"(.+)@([1-9][0-9]{0,17})")
 
 
 def parse_rate(text: str) -> int:
+    """Parse a rate that a user has typed, as `parse_saved_rate` does, but reject an ambiguous one."""
+    rate = parse_saved_rate(text)
+    if bits := _BITS.fullmatch(text.strip()):
+        number, prefix = bits[1], bits[2].upper()
+        raise _ambiguous(
+            text,
+            f"{number}{prefix}B for bytes per second, or {float(number) / 8:.9g}{prefix}B if you mean bits",
+        )
+    _reject_ambiguous_number(text, rate, _BARE_RATE_MIN, ("K", "M"))
+    return rate
+
+
+def parse_size(text: str) -> int:
+    """Parse a size that a user has typed, as `parse_saved_size` does, but reject an ambiguous one."""
+    size = parse_saved_size(text)
+    _reject_ambiguous_number(text, size, _BARE_SIZE_MIN, ("M", "G"))
+    return size
+
+
+def _reject_ambiguous_number(text: str, value: int, bare_min: int, likely_units: tuple[str, str]) -> None:
+    """Reject a small number without a unit, and a dot that may separate thousands."""
+    number, unit = _NUMBER_AND_UNIT.findall(text)[0]
+    if 0 < value < bare_min and unit.lower() in ("", "/s"):
+        first, second = likely_units
+        raise _ambiguous(text, f"{number}{first}, {number}{second}, or {number}B for bytes")
+    if _THOUSANDS.fullmatch(number):
+        raise _ambiguous(
+            text, f"{number.replace('.', '')}{unit}, or {number}0{unit} if the dot is a decimal point"
+        )
+
+
+def _ambiguous(text: str, forms: str) -> TrimaranError:
+    return usage_error(f"“{text}” is ambiguous.", f"Write {forms}.")
+
+
+def parse_saved_rate(text: str) -> int:
     """Parse a rate such as `20M` into bytes per second. K, M and G are powers of 1024, and 0 is unlimited."""
     match = _RATE.fullmatch(text.strip())
     if match is None:
@@ -40,7 +84,7 @@ def parse_rate(text: str) -> int:
     return math.ceil(rate)  # Rounding down could turn a limit into 0.
 
 
-def parse_size(text: str) -> int:
+def parse_saved_size(text: str) -> int:
     """Parse a size such as `20G` into bytes. K, M, G and T are powers of 1024."""
     match = _SIZE.fullmatch(text.strip())
     if match is None:
@@ -51,6 +95,8 @@ def parse_size(text: str) -> int:
 def parse_time(text: str, what: str) -> int:
     """Parse a duration such as `12h` into seconds. `what` names the option in the error message."""
     match = _TIME.fullmatch(text.strip().lower())
+    if match and text.strip().endswith("M"):
+        raise _ambiguous(text, f"{match[1]}m for minutes, or {int(match[1]) * 30}d for months")
     seconds = int(match[1]) * _TIME_UNITS[match[2]] if match else 0
     if not 0 < seconds <= 365 * 86_400:
         raise usage_error(
@@ -60,9 +106,12 @@ def parse_time(text: str, what: str) -> int:
 
 
 def parse_urls(text: str) -> tuple[str, ...]:
-    """Parse `host:7000,https://other:7000/` into distinct URLs with a scheme and without trailing slashes."""
+    """Parse `host:7000,https://other:7000/` into distinct URLs with a scheme and without trailing slashes.
+
+    Commas and whitespace separate them.
+    """
     urls: list[str] = []
-    for part in (item.strip().rstrip("/") for item in text.split(",")):
+    for part in (item.rstrip("/") for item in text.replace(",", " ").split()):
         if not part:
             continue
         url = part if "://" in part else f"https://{part}"
@@ -189,14 +238,18 @@ class Source(Enum):
 
 def classify_source(text: str) -> Source:
     """Classify an argument of `get`. `DIR/x.torrent` is a share of the group DIR, but `./DIR/x.torrent` is a torrent."""
-    if text.lstrip(" <\"'").startswith("trimaran-join:"):
+    link = find_link(text)
+    if not link.is_complete or link.scheme == "magnet":
+        # After a slash, text that only starts like a link is the name of a file.
+        link = find_link(strip_scheme(text).partition("/")[0])
+    if link.scheme.startswith("trimaran-"):
         raise usage_error(
-            "That is a group invite, not a download link.",
-            f"To get its files, first join the group: {command_line('join')}",
+            "That is an invite or an access key, not a download link.",
+            f"To get a group's files, first join the group: {command_line('join')}",
         )
-    if strip_scheme(text).lstrip(" <\"'").startswith("trimaran:"):
+    if link.scheme == "trimaran":
         return Source.SEND_LINK
     is_path = "/" not in text or text.startswith(("/", "./", "../", "~"))
-    if text.startswith("magnet:") or (is_path and text.endswith(".torrent")):
+    if link.scheme == "magnet" or (is_path and text.lower().endswith(".torrent")):
         return Source.TORRENT
     return Source.IN_GROUP

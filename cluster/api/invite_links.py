@@ -29,13 +29,11 @@ from urllib.parse import quote, unquote
 from cluster.api import certificates
 from trimaran.hints import command_line
 from trimaran.network.addresses import host_and_port
+from trimaran.pasted_links import FoundLink, find_link
 
 ADDRESSES_MAX = 8
-_BITS_128 = re.compile(r"[A-Za-z0-9_-]{22}")
 _NODE = re.compile(r"(?P<id>[a-z0-9-]+)@(?P<raft>.+:[0-9]+)")
 _AS_USER = "user:"  # Cannot be confused with a node id, which never contains a colon.
-SURROUNDING_CHARS = "<>\"'“”‘’„«»()[]*`.,;:!"  # Punctuation that people and chat programs put around a link.
-_LINK_PATTERN = re.compile(r"trimaran-(?P<kind>[a-z0-9]+):(?P<fields>.*)", re.IGNORECASE)
 _KINDS = ("join", "key", "tracker", "device")
 _EXAMPLE = "It looks like this: trimaran-join:GROUP/…"
 
@@ -117,15 +115,11 @@ def ca_pin_from_pem(ca_pem: bytes | str) -> str:
 
 
 def parse_invite_link(text: str) -> InviteLink:
-    """Parse a group, device or tracker invite, ignoring whitespace and surrounding punctuation.
-
-    Raises `LinkError`.
-    """
-    text = "".join(text.split()).strip(SURROUNDING_CHARS)
-    parsed = _LINK_PATTERN.fullmatch(text)
-    if parsed is None:
-        raise _not_an_invite(text)
-    kind = parsed["kind"].lower()
+    """Parse the group, device or tracker invite in a pasted text. Raises `LinkError`, and as `find_link` does."""
+    found = find_link(text)
+    _, _, kind = found.scheme.partition("-")
+    if not kind:
+        raise _not_an_invite(text, found)
     if kind == "key":
         raise LinkError(
             "That is an access key, not an invite.", "Set it as the environment variable TRIMARAN_KEY."
@@ -136,28 +130,27 @@ def parse_invite_link(text: str) -> InviteLink:
             "Install the newest version, then try again.",
         )
     try:
-        return _parse_fields(kind, parsed["fields"])
+        return _parse_fields(kind, found.fields)
     except ValueError:
         raise LinkError("The link is incomplete.", "Copy the entire link.") from None
 
 
 def parse_access_key(text: str) -> InviteLink:
     """Parse an access key. Raises `LinkError`, whose message never quotes the key."""
-    parsed = _LINK_PATTERN.fullmatch(text.strip())
+    found = find_link(text)
     with suppress(ValueError):
-        if parsed and parsed["kind"] == "key":
-            return _parse_fields("key", parsed["fields"])
+        if found.scheme == "trimaran-key":
+            return _parse_fields("key", found.fields)
     raise LinkError(
         "The access key is incomplete.", "Copy the entire key. It looks like this: trimaran-key:GROUP/…"
     )
 
 
 def _parse_fields(kind: str, fields: str) -> InviteLink:
-    """Parse the text after the colon. Raises `ValueError`."""
+    """Parse the fields that `find_link` has found. Raises `ValueError`."""
     *names, where, secret, pin = fields.split("/")
     urls = [f"https://{host}" for host in _base64_decode(where).split("+")]
-    has_secret_and_pin = _BITS_128.fullmatch(secret) and _BITS_128.fullmatch(pin)
-    if not has_secret_and_pin or len(urls) > ADDRESSES_MAX or not all(map(host_and_port, urls)):
+    if len(urls) > ADDRESSES_MAX or not all(map(host_and_port, urls)):
         raise ValueError(kind)
     link = InviteLink(
         type="tracker", subject="", tracker=urls[0], secret=secret, pin=pin, other_trackers=tuple(urls[1:])
@@ -177,10 +170,10 @@ def _parse_fields(kind: str, fields: str) -> InviteLink:
     raise ValueError(kind)
 
 
-def _not_an_invite(text: str) -> LinkError:
-    if not text:
+def _not_an_invite(text: str, found: FoundLink) -> LinkError:
+    if not text.strip():
         return LinkError("There is no link.", f"Paste the whole link that you were sent. {_EXAMPLE}")
-    if text.startswith(("trimaran:", "magnet:")):
+    if found.scheme:
         return LinkError(
             "That is not a link to a group.", f"It leads to a file: {command_line('get', 'LINK')}"
         )

@@ -7,10 +7,12 @@ from pathlib import Path
 
 import tomlkit
 
+from cluster.api.certificates import read_file
 from trimaran.home import CONFIG_FILE, saved_ca_path
-from trimaran.settings import HomeOptions, load_home_options, saved_settings
+from trimaran.settings import HomeOptions, is_same_ca, load_home_options, saved_settings
 from trimaran.system.durable_files import write_durably
 from trimaran.system.ownership import make_private_folder
+from trimaran.text_files import decode_text
 
 _HEADING = "# Written by Trimaran. Options and environment variables override this file.\n"
 _writing = threading.Lock()
@@ -21,7 +23,7 @@ def save_settings(home: Path, **settings: object) -> Path:
     path = home / CONFIG_FILE
     make_private_folder(home, parents=True)
     with _writing:
-        document = tomlkit.parse(path.read_text(encoding="utf-8") if path.exists() else _HEADING)
+        document = tomlkit.parse(decode_text(path.read_bytes()) if path.exists() else _HEADING)
         for key, value in settings.items():
             if value is None:
                 document.pop(key, None)
@@ -40,7 +42,7 @@ def save_trackers(options: HomeOptions) -> Path | None:
         return None
     ca, saved_ca = options.ca_file, saved_ca_path(options.home_folder)
     if ca is not None and ca != saved_ca:
-        write_durably(saved_ca, ca.read_bytes())
+        write_durably(saved_ca, read_file(ca, "CA certificate"))
     return save_settings(options.home_folder, trackers=list(options.tracker_urls))
 
 
@@ -54,7 +56,7 @@ def save_new_addresses(options: HomeOptions) -> bool:
     """Add the addresses in `options` to the settings file if they are new and have the same CA. Return whether so."""
     saved = load_home_options(options.home_folder).tracker_urls
     ca, saved_ca = options.ca_file, saved_ca_path(options.home_folder)
-    is_same_cluster = ca is not None and saved_ca.exists() and ca.read_bytes() == saved_ca.read_bytes()
+    is_same_cluster = ca is not None and saved_ca.exists() and is_same_ca(ca, saved_ca)
     if not is_same_cluster or set(options.tracker_urls) <= set(saved):
         return False
     replace_trackers(options.with_trackers(*options.tracker_urls, *saved))

@@ -11,30 +11,26 @@ name too, but is not a signature.
 
 from __future__ import annotations
 
-import hashlib
-import re
-import unicodedata
 from typing import Annotated, Final
-from urllib.parse import quote, unquote
+from urllib.parse import quote
 
 import msgspec
-from jwt.utils import base64url_decode, base64url_encode
+from jwt.utils import base64url_encode
 from msgspec import Meta, Struct
 
-from cluster.api.invite_links import SURROUNDING_CHARS, LinkError
+from cluster.api.invite_links import LinkError
 from peer.paths import PathError, check_name
 from state_machine import limits
 from state_machine.commands.files import FileSize
 from trimaran.decoding import DECODE_ERRORS
 from trimaran.network.addresses import host_and_port
+from trimaran.pasted_links import find_link, send_link_checksum, split_send_link
 from trimaran.reports import Kind
 from trimaran.structs import FrozenStruct
 
-SCHEME: Final = "trimaran:"
+SCHEME: Final = "trimaran"
 SECRET_BYTES: Final = 16
 _VERSION: Final = 2
-_CHECKSUM_BYTES: Final = 4
-_CODE: Final = re.compile(r"[A-Za-z0-9_-]{70,4000}")
 _COPY_AGAIN: Final = "Copy the whole link. If it is still rejected, ask the sender for it again."
 
 
@@ -61,8 +57,8 @@ class SendLink(FrozenStruct):
             self.dht,
         )
         body = bytes([_VERSION]) + msgspec.msgpack.encode(content)
-        code = base64url_encode(body + _checksum(self.name, body)).decode()
-        return f"{SCHEME}{quote(self.name, safe='')}/{code}"
+        code = base64url_encode(body + send_link_checksum(self.name, body)).decode()
+        return f"{SCHEME}:{quote(self.name, safe='')}/{code}"
 
 
 class _Content(Struct, frozen=True, array_like=True):
@@ -76,19 +72,13 @@ class _Content(Struct, frozen=True, array_like=True):
 
 
 def parse_send_link(text: str) -> SendLink:
-    """Parse a link, ignoring the whitespace and punctuation that chat programs add. Raises `LinkError`."""
-    text = "".join(text.split()).strip(SURROUNDING_CHARS)
-    quoted, _, code = text.removeprefix(SCHEME).rpartition("/")
-    name = unicodedata.normalize("NFC", unquote(quoted))
-    if not text.startswith(SCHEME) or not name or _CODE.fullmatch(code) is None:
+    """Parse the send link in a pasted text. Raises `LinkError`, and as `find_link` does."""
+    found = find_link(text)
+    if found.scheme != SCHEME:
         raise LinkError("That is not a complete send link.", _COPY_AGAIN)
-    try:
-        decoded = base64url_decode(code)
-    except ValueError:  # The length is not valid for base64.
-        decoded = b""
-    body, checksum = decoded[:-_CHECKSUM_BYTES], decoded[-_CHECKSUM_BYTES:]
-    if checksum != _checksum(name, body):
+    if not found.is_complete:
         raise LinkError("That link is truncated or was changed.", _COPY_AGAIN)
+    name, body = split_send_link(found.fields)
     if body[0] != _VERSION:
         raise LinkError(
             "That link was created by a different version of Trimaran.",
@@ -114,7 +104,3 @@ def parse_send_link(text: str) -> SendLink:
         lan=content.lan,
         dht=content.dht,
     )
-
-
-def _checksum(name: str, body: bytes) -> bytes:
-    return hashlib.sha256(name.encode() + b"/" + body).digest()[:_CHECKSUM_BYTES]

@@ -85,6 +85,26 @@ def test_a_broken_file_is_a_usage_error(tmp_path: Path, content: str, says: str)
     assert caught.value.exit_code is Exit.USAGE
 
 
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "cp1252"])
+def test_a_file_from_windows_is_read_and_can_be_changed(tmp_path: Path, encoding: str) -> None:
+    (tmp_path / "config.toml").write_bytes('cache_dir = "Gehälter"\r\n'.encode(encoding))
+    settings_file.save_settings(tmp_path, trackers="a:1")
+    typed = peer_settings(parsed("status", "--home", str(tmp_path))["common"])
+    assert (typed.cache_root, typed.trackers) == (tmp_path / "Gehälter", ("https://a:1",))
+
+
+def test_only_a_saved_value_may_be_ambiguous(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "config.toml").write_text('trackers = "a:1"\nhistory_size = "50"\nlimit_upload = "20 Mb/s"\n')
+    common = parsed("status", "--home", str(tmp_path))["common"]
+    typed = peer_settings(common)
+    assert (typed.history_bytes, typed.up_bytes_per_second) == (50, 20 << 20)
+    with pytest.raises(TrimaranError, match="ambiguous"):
+        common.with_flags(limit_upload="20")
+    monkeypatch.setenv("TRIMARAN_HISTORY_SIZE", "50")
+    with pytest.raises(TrimaranError, match="ambiguous"):
+        parsed("status")
+
+
 def test_a_named_file_must_exist(tmp_path: Path) -> None:
     with pytest.raises(TrimaranError, match="no settings file"):
         parsed("transfer", "list", "--config", str(tmp_path / "none.toml"))

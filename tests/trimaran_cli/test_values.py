@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from functools import partial
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -12,6 +15,8 @@ from trimaran.values import (
     parse_path_in_group,
     parse_rate,
     parse_shared_name,
+    parse_size,
+    parse_time,
     parse_urls,
     split_version,
 )
@@ -21,8 +26,10 @@ from trimaran.values import (
     ("text", "bytes_per_second"),
     [
         ("0", 0),
-        ("0.5", 1),  # Rounding down would mean unlimited.
-        ("700", 700),
+        ("0.5B", 1),  # Rounding down would mean unlimited.
+        ("700B", 700),
+        ("500000", 500_000),
+        ("0.125M", 1 << 17),
         ("20M", 20 << 20),
         ("1.5k", 1536),
         ("2G", 2 << 30),
@@ -52,6 +59,34 @@ def test_any_invalid_text_is_a_usage_error(text: str) -> None:
         parse_host_port(text, "--listen")
     except TrimaranError as error:
         assert error.exit_code is Exit.USAGE
+
+
+@pytest.mark.parametrize(
+    ("parse", "text", "forms"),
+    [
+        (parse_size, "50", {"50M": 50 << 20, "50G": 50 << 30, "50B": 50}),
+        (parse_size, "50000", {"50000M": 50_000 << 20}),
+        (parse_size, "1.500M", {"1500M": 1500 << 20, "1.5000M": 3 << 19}),
+        (parse_rate, "20", {"20K": 20 << 10, "20M": 20 << 20, "20B": 20}),
+        (parse_rate, "20/s", {"20M": 20 << 20}),
+        (parse_rate, "20 Mb/s", {"20MB": 20 << 20, "2.5MB": 5 << 19}),
+        (parse_rate, "800kb", {"800KB": 800 << 10, "100KB": 100 << 10}),
+        (partial(parse_time, what="--expires"), "6M", {"6m": 360, "180d": 180 * 86_400}),
+    ],
+)
+def test_an_ambiguous_value_is_rejected_with_the_forms_that_work(
+    parse: Callable[[str], int], text: str, forms: dict[str, int]
+) -> None:
+    with pytest.raises(TrimaranError, match="ambiguous") as caught:
+        parse(text)
+    for form, value in forms.items():
+        assert f" {form}" in caught.value.hint
+        assert parse(form) == value
+
+
+@pytest.mark.parametrize("separator", [" ", "\r\n", ", "])
+def test_whitespace_separates_urls(separator: str) -> None:
+    assert parse_urls(f"https://a:1/{separator}b:2") == ("https://a:1", "https://b:2")
 
 
 def test_empty_brackets_are_not_a_host() -> None:

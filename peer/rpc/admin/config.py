@@ -29,7 +29,9 @@ _LIMIT_FIELDS = {"limit_upload": "up_bytes_per_second", "limit_download": "down_
 async def config(host: Host, key: str | None, value: str | None) -> list[ConfigEntry]:
     """Return all settings, or only `key`. If `value` is given too, change that setting first."""
     if key is not None:
-        find_setting(key)  # Rejects an unknown key.
+        setting = find_setting(key)  # Rejects an unknown key.
+        if value and setting.parse_typed:
+            setting.parse_typed(value)  # Rejects an ambiguous value.
         if value is not None:
             await change(host, {key: value})
     entries = await asyncio.to_thread(host.options.entries)

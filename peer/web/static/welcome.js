@@ -33,7 +33,7 @@ function Welcome() {
         onKeyDown=${moveToInvite}/></span></label>
       <label>Invite link (optional)
         <span class="row"><input name="link" placeholder="trimaran-join:…" autocomplete="off"
-          onInput=${({ target }) => setDeviceInvite(target.value.includes("trimaran-device:"))}/></span></label>
+          onInput=${({ target }) => setDeviceInvite(/trimaran-device:/i.test(target.value))}/></span></label>
       <label class="row"><input type="checkbox" name="atLogin" defaultChecked/>Start Trimaran when I log in</label>
       <p class="quiet">Without an invite, you create the first group and invite others.
         ${" "}Trimaran runs in the background, and you open it from your applications menu.</p>

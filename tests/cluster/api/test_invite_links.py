@@ -58,6 +58,7 @@ def test_a_tracker_link_may_name_its_node(raft: str) -> None:
     [
         f"  {OWN}\n",
         f"<{OWN}>",
+        OWN + OWN,
         f"{OWN[:60]}   {OWN[60:]}",
         f"“{OWN[:40]}\n{OWN[40:]}”.",
         OWN.replace("trimaran", "Trimaran"),
@@ -94,7 +95,6 @@ CUT, FOREIGN = "link is incomplete", "not a link to a group"
         (OWN + "x", CUT),
         (OWN.replace(SECRET, SECRET[1:]), CUT),
         (OWN.replace(SECRET, SECRET[1:] + "ü"), CUT),
-        (OWN + OWN, CUT),
         (OWN.replace("crew/", ""), CUT),
         (OWN.replace(WHERE, "aC9wYXRo"), CUT),  # h/path
         (OWN.replace(WHERE, "ü"), CUT),

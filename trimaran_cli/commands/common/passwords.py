@@ -7,7 +7,8 @@ import os
 import sys
 
 from cluster.api.types import PASSWORD_CHARS_MIN
-from trimaran.errors import usage_error
+from trimaran.errors import not_utf8_error, usage_error
+from trimaran_cli.commands.common.stdin_lines import stdin_lines
 from trimaran_cli.signals import while_typing
 
 
@@ -38,11 +39,15 @@ def new_password(
 
 def _read_password(from_stdin: bool, variable: str, prompt: str) -> str:
     if from_stdin:
-        password = sys.stdin.readline().rstrip("\r\n")
+        password = next(stdin_lines(), "")
         if not password:
             raise usage_error("There is no password on stdin.", "Write it there, followed by a line break.")
         return password
     if variable in os.environ:
+        try:
+            os.environ[variable].encode()
+        except UnicodeEncodeError:
+            raise not_utf8_error() from None
         return os.environ[variable]
     if not sys.stdin.isatty():
         raise usage_error(

@@ -6,6 +6,8 @@ from collections.abc import Callable
 from trimaran.errors import TrimaranError, UsageError, usage_error
 from trimaran.formatting import printable
 from trimaran.hints import DEVICE_INVITE_HINT
+from trimaran.pasted_links import find_link
+from trimaran_cli.commands.common.stdin_lines import stdin_lines
 from trimaran_cli.common_options import login_name
 from trimaran_cli.signals import while_typing
 
@@ -41,6 +43,25 @@ def ask_text(prompt: str) -> str:
     if not line:
         raise usage_error("Nothing was typed.", "Nothing was done.")
     return line.strip()
+
+
+def ask_link(prompt: str) -> str:
+    """Read pasted text from the terminal or from stdin, until it contains a complete link or the input ends."""
+    is_terminal, text = sys.stdin.isatty(), ""
+    with while_typing():
+        if is_terminal:
+            sys.stderr.write(prompt)
+            sys.stderr.flush()
+        for line in stdin_lines():
+            is_first = not text
+            text += f"{line}\n"
+            if find_link(text).is_complete or (is_terminal and not text.strip()):
+                break
+            if is_terminal and is_first:
+                sys.stderr.write("Waiting for the rest of the invite. Ctrl-C cancels.\n")
+    if not text:
+        raise usage_error("Nothing was typed.", "Nothing was done.")
+    return text
 
 
 def prompt_for_name_if_needed[R](name: str | None, call: Callable[[str | None], R]) -> R:

@@ -139,6 +139,8 @@ def get(
                 for name, patterns in selected.items()
             ]
             exit_code = _get_all(client, calls, out, display)
+        if exit_code and shared[0].lower().endswith(".torrent") and Path(shared[0]).is_file():
+            out.note(f"If you mean the torrent file: {command_line('get', f'./{shared[0]}')}")
         if not seed and exit_code == Exit.DONE:
             # An idle daemon would be asked to exit after this command anyway. A busy one stays, and seeds.
             homes = {client.home_for_group(name.partition("/")[0]) for name in selected}

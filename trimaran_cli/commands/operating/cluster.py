@@ -34,7 +34,7 @@ from trimaran.key_directories import make_key_directory
 from trimaran.network.addresses import is_private_url
 from trimaran_cli.commands.common.arguments import BasePort, GroupName, OperatorFolder, Yes
 from trimaran_cli.commands.common.clusters import note_other_clusters
-from trimaran_cli.commands.common.prompts import ask_text, confirm
+from trimaran_cli.commands.common.prompts import ask_link, confirm
 from trimaran_cli.commands.start import suggest_autostart
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.operator_access import (
@@ -476,7 +476,7 @@ def take_over(link: str = "", /, *, base_port: BasePort = 0, common: CommonOptio
     """
     out = common.output
     if not link and not has_tracker(common.home_folder):
-        link = os.environ.get("TRIMARAN_INVITE") or ask_text("Paste the tracker invite: ")
+        link = os.environ.get("TRIMARAN_INVITE") or ask_link("Paste the tracker invite: ")
     result = common.client.take_over(link, tracker_port=base_port or None, on_note=out.note)
     lines = [
         f"This device runs the cluster's only tracker, at {', '.join(result.addresses)}. Run operator commands here.",

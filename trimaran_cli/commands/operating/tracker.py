@@ -9,11 +9,9 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
-import sys
 from pathlib import Path
 from typing import Annotated
 
-import orjson
 from cyclopts import App, Parameter
 
 from cluster.node.config import load_config
@@ -25,8 +23,11 @@ from cluster.node.process import RunningNode
 from trimaran.errors import ConflictError, UnavailableError, usage_error
 from trimaran.hints import command_line, option_words, shell_line
 from trimaran.home import expand_path, lock_holder, record_data_folder, recorded_data_folder
+from trimaran.pasted_links import find_link
 from trimaran.system.features import require_feature
+from trimaran.text_files import NotTextError, decode_text
 from trimaran_cli.commands.common.arguments import DataDir, HostPort, NodeHttp, NodeRaft
+from trimaran_cli.commands.common.stdin_lines import stdin_lines
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.operator_access import given_flags
 from trimaran_cli.output import Output
@@ -238,18 +239,16 @@ def _print_cluster(out: Output, cluster: LocalCluster, all_nodes: list[RunningNo
 
 
 def _read_invite(file: str) -> str:
-    """Return the invite from a file or stdin with the output of `invite create`, plain or JSON. `file` may be the invite."""
-    if file.startswith(("trimaran-tracker:", "https://")):
+    """Return the text with the invite, from stdin or from a file with the output of `invite create`. `file` may be that text."""
+    if file == "-":
+        return "\n".join(stdin_lines())
+    if find_link(file).scheme.startswith("trimaran-") or file.startswith("https://"):
         return file
     try:
-        text = sys.stdin.read() if file == "-" else Path(file).expanduser().read_text(encoding="utf-8")
-    except (OSError, UnicodeDecodeError) as error:
-        reason = error.strerror if isinstance(error, OSError) else "it is not text"
+        return decode_text(Path(file).expanduser().read_bytes())
+    except (OSError, NotTextError) as error:
+        reason = error.strerror if isinstance(error, OSError) else error
         raise usage_error(
             f"The invite {file} cannot be read: {reason}.",
             f"Create one on the first node: {command_line('invite create', tracker=True)} > FILE",
         ) from error
-    try:
-        return str(orjson.loads(text)["link"])
-    except orjson.JSONDecodeError, KeyError, TypeError:
-        return text
