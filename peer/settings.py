@@ -15,6 +15,7 @@ from trimaran.hints import command_line
 from trimaran.home import primary_home
 from trimaran.network.addresses import host_and_port
 from trimaran.reports import Limits
+from trimaran.safe_logs import redact_secrets
 from trimaran.settings import HomeOptions
 from trimaran.structs import FrozenStruct
 from trimaran.values import parse_urls
@@ -111,7 +112,7 @@ def peer_settings(options: HomeOptions) -> PeerSettings:
         )
     for url in trackers:
         if url.startswith("http:"):
-            raise usage_error(f"{url} is not encrypted.", "Use https.")
+            raise usage_error(f"{redact_secrets(url)} is not encrypted.", "Use https.")
     entries = options.entries()
     values = {key: entry.parse() for key, entry in entries.items()}
     return PeerSettings(
@@ -145,7 +146,8 @@ def peer_addresses(text: str) -> tuple[str, ...]:
             host_and_port(url)
         except ValueError:
             raise usage_error(
-                f"Other peers cannot use the address {url}.", "Write it like https://host:7300."
+                f"Other peers cannot use the address {redact_secrets(url)}.",
+                "Write it like https://host:7300.",
             ) from None
     return urls
 

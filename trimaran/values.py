@@ -32,6 +32,7 @@ _THOUSANDS = re.compile(r"[1-9]\d{0,2}\.\d{3}")
 _BARE_RATE_MIN: Final = 100_000
 _BARE_SIZE_MIN: Final = 1_000_000
 BOOLEANS = dict.fromkeys(("1", "true", "yes", "on"), True) | dict.fromkeys(("0", "false", "no", "off"), False)
+_URL_SEPARATOR = re.compile(r",|\s(?=https?://|[^\s/@]+:\d+(?:[/,\s]|$))")
 _VERSION = re.compile(r"(.+)@([1-9][0-9]{0,17})")
 
 
@@ -108,10 +109,10 @@ def parse_time(text: str, what: str) -> int:
 def parse_urls(text: str) -> tuple[str, ...]:
     """Parse `host:7000,https://other:7000/` into distinct URLs with a scheme and without trailing slashes.
 
-    Commas and whitespace separate them.
+    Whitespace before an address separates like a comma.
     """
     urls: list[str] = []
-    for part in (item.rstrip("/") for item in text.replace(",", " ").split()):
+    for part in (item.strip().rstrip("/") for item in _URL_SEPARATOR.split(text)):
         if not part:
             continue
         url = part if "://" in part else f"https://{part}"
@@ -122,8 +123,9 @@ def parse_urls(text: str) -> tuple[str, ...]:
         except ValueError:
             is_valid = False
         if not is_valid:
+            quoted = "The value" if "@" in text else f"“{part}”"  # A password may precede an "@".
             raise usage_error(
-                f"“{part}” is not the address of a tracker or peer.",
+                f"{quoted} is not the address of a tracker or peer.",
                 "Write it like https://host:7000, and put commas between several.",
             )
         urls.append(url)

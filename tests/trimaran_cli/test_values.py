@@ -89,6 +89,12 @@ def test_whitespace_separates_urls(separator: str) -> None:
     assert parse_urls(f"https://a:1/{separator}b:2") == ("https://a:1", "https://b:2")
 
 
+def test_the_password_in_an_invalid_url_is_not_printed() -> None:
+    with pytest.raises(TrimaranError) as caught:
+        parse_urls("https://ana:hunter22@a:99999")
+    assert "hunter22" not in str(caught.value)
+
+
 def test_empty_brackets_are_not_a_host() -> None:
     with pytest.raises(TrimaranError):
         parse_host_port("[]:7000", "--listen")
