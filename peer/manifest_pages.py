@@ -10,11 +10,11 @@ from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from functools import cache, cached_property, lru_cache
 from itertools import accumulate, chain, pairwise
 from operator import attrgetter
-from typing import Annotated, Final, Literal
+from typing import Annotated, Final, Literal, Protocol
 
 import msgspec
 from msgspec import Meta, Struct
-from msgspec.structs import replace
+from msgspec.structs import astuple, replace
 
 from peer.compression import DecompressionError, compress, decompress
 from peer.paths import (
@@ -73,6 +73,7 @@ class FileEntry(Struct, frozen=True, array_like=True, forbid_unknown_fields=True
     stamp: Stamp = 0
     # Set if a merge, not a user, has given the file this path: the stamp under which a user wrote it.
     source_stamp: Stamp | None = None
+    is_private: bool = False  # Only its owner could read it on the author's disk. It is encoded only if set.
 
 
 class LinkEntry(Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
@@ -96,7 +97,7 @@ path_of: Final[Callable[[Entry], str]] = attrgetter("path")
 
 
 def content_of(entry: Entry) -> Hashable:
-    """Return a key that is equal for entries that differ at most in their stamps and modification times."""
+    """Return a key that is equal for entries that differ at most in their stamps, times and `is_private`."""
     if isinstance(entry, FileEntry):
         return entry.path, entry.file_hash, entry.executable
     return replace(entry, stamp=0)
@@ -112,8 +113,17 @@ class PageEntries(Struct, frozen=True, array_like=True, forbid_unknown_fields=Tr
     def __iter__(self) -> Iterator[Entry]:
         return chain(self.files, self.empty_folders, self.links)
 
+    def encodable(self) -> object:
+        """Return the value that is encoded. A file that is not private lacks its last field, as in format 4."""
+        files = [file if file.is_private else astuple(file)[:-1] for file in self.files]
+        return files, self.empty_folders, self.links
+
 
 _page_decoder: Final = msgspec.msgpack.Decoder(PageEntries)
+
+
+class _Encodable(Protocol):
+    def encodable(self) -> object: ...
 
 
 def decompress_verified(compressed: bytes | memoryview, hex_hash: str) -> bytes:
@@ -127,14 +137,14 @@ def decompress_verified(compressed: bytes | memoryview, hex_hash: str) -> bytes:
     return encoded
 
 
-def decode_canonical[T](decoder: msgspec.msgpack.Decoder[T], encoded: bytes) -> T:
+def decode_canonical[T: _Encodable](decoder: msgspec.msgpack.Decoder[T], encoded: bytes) -> T:
     """Decode a root or a page. Raises ManifestError unless encoding it again gives the same bytes."""
     try:
         decoded = decoder.decode(encoded)
     except DECODE_ERRORS as error:
         # The message can quote a value of several megabytes.
         raise ManifestError(f"not a manifest: {str(error)[:300]}") from None
-    if msgspec.msgpack.encode(decoded) != encoded:
+    if msgspec.msgpack.encode(decoded.encodable()) != encoded:
         raise ManifestError("the manifest is not in its canonical form")
     return decoded
 
@@ -147,7 +157,7 @@ class Page:
     """
 
     def __init__(self, entries: PageEntries) -> None:
-        encoded, paths = msgspec.msgpack.encode(entries), sorted(map(path_of, entries))
+        encoded, paths = msgspec.msgpack.encode(entries.encodable()), sorted(map(path_of, entries))
         self.hash = blake3_digest(encoded)
         self.compressed = compress(encoded)
         self.encoded_bytes = len(encoded)
@@ -158,6 +168,7 @@ class Page:
         self.prefix_lengths = array("H", (len(path) for path in paths if self.last_path.startswith(path)))
         self.sizes = array("q", (entry.size_bytes for entry in entries.files))
         self.size_bytes = sum(self.sizes)
+        self.has_private_files = any(entry.is_private for entry in entries.files)
         # Python's `hash` of each file hash, which is compact, and which another peer cannot predict.
         self.fingerprints = array("q", (hash(entry.file_hash) for entry in entries.files))
         targets = [link.target for link in entries.links]

@@ -13,6 +13,7 @@ import msgspec
 
 from peer.compression import compress
 from peer.manifest import FORMAT, Entry, FileEntry, FolderEntry, LinkEntry, Manifest, Page, Root, path_of
+from peer.manifest_pages import entries_by_kind
 from peer.paths import is_internal_name
 from trimaran.chunks import blake3_digest, chunk_file
 
@@ -65,10 +66,7 @@ def cut_pages(entries: Iterable[Entry | str]) -> list[list[Entry]]:
 
 def forge(pages: Iterable[list[Entry]]) -> Forged:
     """Encode the pages of a folder's manifest without validating them."""
-    *full_pages, last_page = (
-        [[entry for entry in page if isinstance(entry, kind)] for kind in (FileEntry, FolderEntry, LinkEntry)]
-        for page in pages
-    )
+    *full_pages, last_page = (entries_by_kind(page).encodable() for page in pages)
     encoded = list(map(msgspec.msgpack.encode, full_pages))
     root = msgspec.msgpack.encode([FORMAT, "folder", list(map(blake3_digest, encoded)), last_page, []])
     return Forged(blake3_digest(root).hex(), compress(root), list(map(compress, encoded)))

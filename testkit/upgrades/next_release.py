@@ -115,7 +115,10 @@ _ADDITIONS: Final = [
         "VERSION_HEADER: __version__",
         "VERSION_HEADER: __version__, 'Colour': 'red'",
     ),
-    Patch("peer/manifest.py", "Root(FORMAT,", f"Root(FORMAT + bool(self.find({LATER_FORMAT_FILE!r})),"),
-    Patch("peer/manifest.py", ".format) > FORMAT:", ".format) > FORMAT + 1:"),
-    Patch("peer/manifest.py", "root.format != FORMAT", "root.format < FORMAT"),
+    Patch(
+        "peer/manifest.py",
+        "Root(number,",
+        f"Root(PRIVATE_FORMAT + 1 if self.find({LATER_FORMAT_FILE!r}) else number,",
+    ),
+    Patch("peer/manifest.py", ".format) > PRIVATE_FORMAT:", ".format) > PRIVATE_FORMAT + 1:"),
 ]

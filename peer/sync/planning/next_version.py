@@ -288,6 +288,7 @@ def _manifest_entries(tree: Tree) -> Iterator[Entry]:
                 item.executable,
                 item.mtime_ns,
                 source_stamp=item.source_stamp,
+                is_private=item.is_private,
             )
         elif (target := item.link_target) is not None:
             yield LinkEntry(relative, target)
