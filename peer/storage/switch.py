@@ -13,6 +13,7 @@ import stat
 from collections.abc import Iterator
 from contextlib import suppress
 
+from peer.storage.access_rules import AccessRules
 from trimaran.errors import ConflictError, TrimaranError
 from trimaran.system.entries import (
     DirEntryRef,
@@ -20,7 +21,6 @@ from trimaran.system.entries import (
     exchange,
     hard_link,
     list_folder,
-    make_folder,
     rename_new,
 )
 from trimaran.system.files import file_status
@@ -42,18 +42,17 @@ def walk(tree: Tree, top: str) -> Iterator[tuple[str, os.stat_result]]:
             yield path, status
 
 
-def link_tree(live: Tree, assembled: Tree, top: str) -> Iterator[str]:
+def link_tree(live: Tree, assembled: Tree, top: str, rules: AccessRules) -> Iterator[str]:
     """Recreate `top` with hard links, like `cp -al`, and yield the new folders. Raises OSError and TrimaranError."""
     for path, status in walk(live, top):
-        source, target = live.at(path), assembled.at(path)
         if not stat.S_ISDIR(status.st_mode):
-            _link(source, target)
+            _link(live.at(path), assembled.at(path))
         elif status.st_dev != file_status(live.root).st_dev:
             raise cannot_switch("it has a mount point")
         else:
-            make_folder(target, stat.S_IMODE(status.st_mode) | stat.S_IRWXU)
+            rules.make_folder(assembled, path)
             with suppress(PermissionError):
-                target.set_owner(status.st_uid, status.st_gid)
+                assembled.at(path).set_owner(status.st_uid)
             yield path
 
 

@@ -16,11 +16,12 @@ import errno
 import os
 import secrets
 import shutil
+import stat
 import threading
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, contextmanager, suppress
+from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -29,6 +30,8 @@ from msgspec.structs import asdict, replace
 from peer.home.records import GroupKey, WorkingCopy
 from peer.paths import METADATA_FOLDER, PART_BYTES_MAX, base_name, storable_name, temporary_name
 from peer.storage import sqlite_files
+from peer.storage.access_rules import AccessRules, delete_saved_access
+from peer.storage.disk_errors import unless_unsupported
 from peer.storage.index import (
     ContentScope,
     FileStatus,
@@ -41,19 +44,21 @@ from peer.storage.index import (
 from peer.storage.store import Store
 from trimaran.chunks import ChunkList, ChunkListError, buffer_for
 from trimaran.system import paths as system_paths
+from trimaran.system.access import read_access, set_access
 from trimaran.system.durable_files import sync_folder, sync_open_folder
 from trimaran.system.entries import (
-    PROCESS_UMASK,
     DirEntryRef,
     Tree,
+    entries_below,
     is_link,
     link_status,
+    open_folder,
     remove_tree,
     rename_new,
 )
 from trimaran.system.file_systems import sync_tree
 from trimaran.system.files import create_file, file_status, may_be_written, open_regular_file
-from trimaran.system.ownership import make_own_folder
+from trimaran.system.ownership import make_own_folder, make_work_folder
 
 TRASH_RETENTION_SECONDS: Final = 30 * 86_400.0
 ID_CHARS: Final = 10
@@ -245,6 +250,7 @@ class Trash:
             reason = TrashReason.SHARED if known.is_published else TrashReason.REPLACED
             row = replace(row, reason=reason, content=known.content, scope=known.scope)
         make_trash(trash_root(row))
+        AccessRules(self._store.database, copy.parent).save({path: path})
         with self.changing(copy.parent), Tree(tree.root) as other:
             self._index.put_trash([row])
             target = other.at(stored_path(row), folder_mode=0o700)
@@ -269,6 +275,7 @@ class Trash:
         now = min(time.time(), trackers_seconds)  # Either clock may be wrong.
         rows = [*self.rows(), *(row for row in self._index.unlisted_snapshots() if not row.version)]
         self.delete(row for row in rows if now - row.trashed_at > TRASH_RETENTION_SECONDS)
+        delete_saved_access(self._store.database, now - TRASH_RETENTION_SECONDS)
 
     def restore(self, row: TrashRow, folder: Path, path: str) -> None:
         """Move an entry out of the trash to `path` below `folder`, without following symlinks below `folder`.
@@ -278,7 +285,7 @@ class Trash:
         folder.mkdir(parents=True, exist_ok=True)
         with Tree(folder) as tree:
             try:
-                target = tree.at(path, folder_mode=0o777 & ~PROCESS_UMASK)
+                target = AccessRules(self._store.database, folder).with_parents(tree, path)
                 if is_in_trash(row):
                     with Tree(location(row).parent) as trash:
                         rename_new(DirEntryRef(trash.root, location(row).name), target)
@@ -297,22 +304,31 @@ class Trash:
 
     def _copy_out(self, row: TrashRow, path: Path, target: DirEntryRef) -> None:
         """Copy an entry from another disk or from its chunks to `path`, which `target` also names. It appears atomically."""
-        source, temporary = location(row), path.with_name(temporary_name())
+        source, private = location(row), path.with_name(temporary_name())
+        temporary = private / path.name
+        make_work_folder(private)  # Nobody else can open the copy before it has its access rules.
         try:
             if not os.path.lexists(source):
                 self._assemble(row, temporary)
             elif source.is_dir() and not is_link(source):
                 shutil.copytree(source, temporary, symlinks=True, ignore=_uncopyable_links)
+                for entry in (source, *entries_below(source)):
+                    _copy_access(entry, temporary / entry.relative_to(source))
             else:
                 shutil.copy2(source, temporary, follow_symlinks=False)
+                _copy_access(source, temporary)
             sync_tree(target.folder, temporary)
-            rename_new(DirEntryRef(target.folder, temporary.name), target)
+            with Tree(target.folder) as tree:
+                rename_new(tree.at(f"{private.name}/{path.name}"), target)
         finally:
-            remove_tree(temporary)
+            remove_tree(private)
 
     def _assemble(self, row: TrashRow, path: Path) -> None:
         """Create a file from the chunks of an absorbed entry."""
-        with create_file(path, row.mode) as file:
+        access = AccessRules(self._store.database, Path(row.folder)).of_new_file(row.path)
+        with create_file(path) as file:
+            with unless_unsupported():
+                set_access(file.fileno(), access._replace(mode=row.mode))
             for chunk in self.chunks_of(row):
                 buffer = buffer_for([chunk])
                 if self._store.history_chunks.read(row.group, [chunk], buffer, chunk.offset):
@@ -390,6 +406,20 @@ def is_idle(row: TrashRow) -> bool:
     with suppress(OSError), open_entry(row) as file:
         return not may_be_written(file) and not was_modified(row, Signature.from_stat(file_status(file)))
     return False
+
+
+def _copy_access(source: Path, target: Path) -> None:
+    """Give the copy of a file or directory the group and the ACLs of its original, and none that it has inherited."""
+    status = link_status(source)
+    with unless_unsupported(), ExitStack() as stack:
+        if stat.S_ISDIR(status.st_mode):
+            descriptor = open_folder(target, follows_links=False)
+            stack.callback(os.close, descriptor)
+        elif stat.S_ISREG(status.st_mode):
+            descriptor = stack.enter_context(open_regular_file(target.as_posix(), follows_links=False))
+        else:
+            return
+        set_access(descriptor, read_access(source.as_posix(), status))
 
 
 def _uncopyable_links(folder: str, names: list[str]) -> list[str]:

@@ -13,10 +13,11 @@ from contextlib import suppress
 from typing import Final
 
 from peer.home.records import FolderConfig, PathIssue, WorkingCopy
-from peer.paths import outermost_paths, with_ancestors
+from peer.paths import base_name, outermost_paths, parent_of, with_ancestors
 from peer.storage import sqlite_files
+from peer.storage.access_rules import AccessRules
 from peer.storage.index import Index, Row, RowChanges, Signature
-from peer.storage.plan import FOLDER_ROW, has_same_content
+from peer.storage.plan import FOLDER_ROW, Plan, has_same_content
 from peer.storage.updates.inspection import DiskInspector
 from peer.sync.change_log import log_paths, subject_of
 from peer.sync.planning import next_version
@@ -26,7 +27,7 @@ from peer.sync.state import transitions
 from peer.sync.state.live_copy import LiveCopy
 from peer.sync.state.local_state import Change
 from trimaran.system.durable_files import sync_open_folder
-from trimaran.system.entries import PROCESS_UMASK, Tree, link_status, rename_new
+from trimaran.system.entries import Tree, link_status, rename_new
 
 _MOVED: Final = PathIssue("moved", "it was moved here, and the group's changes follow once that is shared")
 
@@ -48,6 +49,28 @@ def local_moves(index: Index, copy: WorkingCopy, changes: Mapping[str, Change]) 
 
 def _identity(entry: Change) -> Hashable | None:
     return None if entry is None or entry == FOLDER_ROW else entry.signature
+
+
+def origins_of_puts(plan: Plan) -> dict[str, str]:
+    """Return the old path of each entry that a plan moves, by its new path. Its content may change too."""
+    removed = {step.path: step.old for step in plan.drops if step.old}
+    added = {step.path: step.new for step in plan.puts if step.new and not step.old}
+    by_content = detect_moves(
+        {
+            path: old.content if old.is_file and old.signature.size_bytes else None
+            for path, old in removed.items()
+        },
+        {path: new.content if new.size_bytes else None for path, new in added.items()},
+    )
+    # The names reveal the rename of a directory whose files are all edited, empty or alike.
+    by_name = detect_moves(
+        {path: None if old.is_folder else base_name(path) for path, old in removed.items()},
+        {path: None if new.is_folder else base_name(path) for path, new in added.items()},
+    )
+    moves = {old: new for old, new in by_name.items() if new and parent_of(old) == parent_of(new)}
+    moves |= {old: new for old, new in by_content.items() if new}
+    origins = {new: old for old in removed if (new := destination_of(old, moves, "")) in added}
+    return {step.path: step.source for step in plan.puts if step.source} | origins
 
 
 def awaiting_local_moves(
@@ -80,6 +103,7 @@ def follow_remote_moves(
     *,
     is_protected: Callable[[str], bool],
     conflict_label: str,
+    rules: AccessRules,
 ) -> list[str]:
     """Rename the `changed` files that the version `wanted` has moved, and return their new paths.
 
@@ -106,6 +130,16 @@ def follow_remote_moves(
     )
     outdated = {path: rows[path].signature for path in awaited if moves.get(path)}
     followed, renames, vacated, moved_rows = [], [], [], {}
+    if outdated or changed:
+        folders = {*moves, *with_ancestors(map(parent_of, (*outdated, *changed)))}
+        rules.save(
+            {
+                destination: path
+                for path in folders
+                if path not in wanted and (path not in rows or rows[path].is_folder)
+                if (destination := destination_of(path, moves, conflict_label)) != path
+            }
+        )
     with Tree(copy.parent) as sources, Tree(copy.parent) as targets:
         for path, signature in (outdated | dict(changed)).items():
             destination = destination_of(path, moves, conflict_label)
@@ -116,7 +150,7 @@ def follow_remote_moves(
                 is_open = sqlite_files.is_in_use((copy.parent / path).as_posix(), counts_idle=True)
                 if is_open or Signature.at(source).inode != signature.inode:
                     continue
-                target = targets.at(destination, folder_mode=0o777 & ~PROCESS_UMASK)
+                target = rules.with_parents(targets, destination)
                 rename_new(source, target)
                 sync_open_folder(target.folder)  # Without the file, its new row would be a deletion.
                 followed.append(destination)

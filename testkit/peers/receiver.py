@@ -23,6 +23,7 @@ from peer.storage.trash import Trash, location
 from peer.storage.updates.inspection import DiskInspector
 from peer.storage.updates.recovery import recover
 from peer.storage.updates.updater import Outcome, Updater
+from peer.sync.follow_moves import origins_of_puts
 from testkit.peers.manifests import Content, Shared, read_content
 from trimaran.chunks import SMALL_BYTES_MAX
 from trimaran.system.entries import Tree, remove_tree
@@ -30,7 +31,9 @@ from trimaran.system.posix import entries
 
 CREW: Final = GroupKey("crew", 1)
 LABEL: Final = "laptop-2001-09-09"  # The label of the receiver's conflict copies.
-_CHANGING_CALLS: Final = "mkdir rmdir rename link unlink symlink chmod fchmod utime pwrite ftruncate fsync"
+_CHANGING_CALLS: Final = (
+    "mkdir rmdir rename link unlink symlink chmod fchmod fchown utime pwrite ftruncate fsync"
+)
 
 
 class Receiver:
@@ -86,6 +89,7 @@ class Receiver:
             plan = make_plan(wanted, rows, look, policy, selector, conflict_label=LABEL)
         if not self.is_atomic:
             pair_moves(plan, rows)
+        plan.origins = origins_of_puts(plan)
         return plan
 
     def prepare(self, shared: Shared, plan: Plan) -> Staging:

@@ -5,6 +5,7 @@
 | `entries` | Directory entries, found one name at a time and never through a link, and atomic renames. |
 | `paths` | Which names the system can store, and absolute paths. |
 | `files` | Opening files, reading and writing at an offset, and what the system knows about an open file. |
+| `access` | The mode, group and ACLs of an entry, and what a new one inherits from its directory. |
 | `file_systems` | Preallocation, copy-on-write clones, and facts about a file system. |
 | `mounts` | The mount points in a directory, and which disk a path leads to. |
 | `durable_files` | Flushing to disk, and replacing a small file atomically. |

@@ -57,8 +57,8 @@ if TYPE_CHECKING:
         def set_mtime(self, mtime_ns: int) -> None:
             """Set the modification and access times. This follows a symlink, so the directory must be private."""
 
-        def set_owner(self, user_id: int = -1, group_id: int = -1) -> None:
-            """Give the entry to a user, a group or both, if the system has such ids. An id of -1 stays as it is."""
+        def set_owner(self, user_id: int) -> None:
+            """Give the entry to a user, if the system has such ids."""
 
     def open_folder(path: Path, *, follows_links: bool = True) -> int:
         """Open a directory, for use in a `DirEntryRef`. `follows_links` concerns only the last name."""
@@ -94,7 +94,7 @@ if TYPE_CHECKING:
         """Open a folder that is not a symlink. With `mode`, create it if it is missing. Raises OSError."""
 
     def make_folder(at: DirEntryRef, mode: int) -> None:
-        """Create a folder with exactly `mode`, regardless of the umask, if the system has modes. Raises OSError."""
+        """Create a folder. The umask or its parent's default ACL reduces `mode`, if the system has any. Raises OSError."""
 
     def remove_tree(path: Path) -> None:
         """Delete a file or folder recursively, ignoring errors."""

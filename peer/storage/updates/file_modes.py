@@ -1,4 +1,4 @@
-"""The permissions and the group of the files that an update writes. All functions block."""
+"""The executable bit of the files that an update writes. All functions block."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from functools import lru_cache
 from pathlib import Path
 
 from peer.paths import temporary_name
-from peer.storage.updates.disk_errors import unless_unsupported
+from peer.storage.disk_errors import unless_unsupported
 from trimaran.system.entries import DirEntryRef, link_status
 from trimaran.system.files import file_status, open_regular_file, set_mode
 
@@ -40,16 +40,6 @@ def regular_file_status(path: Path | str) -> os.stat_result | None:
     except OSError:
         return None
     return status if stat.S_ISREG(status.st_mode) else None
-
-
-def change_group(at: DirEntryRef, group_id: int) -> bool:
-    """Give a file to a group. Return False if that is not possible, for example because the user is not a member."""
-    try:
-        if at.status().st_gid != group_id:
-            at.set_owner(group_id=group_id)
-    except OSError:
-        return False
-    return True
 
 
 def with_executable_bit(mode: int, *, executable: bool) -> int:

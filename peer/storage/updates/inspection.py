@@ -15,6 +15,7 @@ from peer.paths import (
     temporary_name,
 )
 from peer.storage import sqlite_files
+from peer.storage.disk_errors import FATAL_ERRORS
 from peer.storage.index import (
     FOLDER,
     FileStatus,
@@ -26,7 +27,6 @@ from peer.storage.index import (
 from peer.storage.plan import OTHER, DiskEntry, PathStep, TargetEntry
 from peer.storage.store import Store
 from peer.storage.threads import OnRead
-from peer.storage.updates.disk_errors import FATAL_ERRORS
 from trimaran.system.entries import (
     Tree,
 )

@@ -15,6 +15,8 @@ from peer.paths import (
     parent_of,
     with_ancestors,
 )
+from peer.storage.access_rules import AccessRules
+from peer.storage.disk_errors import FATAL_ERRORS, NOT_FOUND_ERRORS
 from peer.storage.index import (
     NEW_TREE,
     FileStatus,
@@ -33,7 +35,6 @@ from peer.storage.trash import (
     stored_path,
     was_modified,
 )
-from peer.storage.updates.disk_errors import FATAL_ERRORS, NOT_FOUND_ERRORS
 from peer.storage.updates.file_modes import regular_file_status, set_executable
 from peer.storage.updates.rescue import (
     discard_assembled_tree,
@@ -72,6 +73,7 @@ def _recover_journal(copy: WorkingCopy, store: Store, pending: Mapping[str, Row]
         old for old in store.index.trash(copy.parent.as_posix()) if old.path in pending and not old.is_chunked
     ]
     in_transit = _files_in_transit(copy, trashed, pending)
+    rules = AccessRules(store.database, copy.parent)
     with Tree(copy.parent) as tree:
         for path, row in pending.items():
             if row.status is FileStatus.CHANGED:
@@ -88,8 +90,9 @@ def _recover_journal(copy: WorkingCopy, store: Store, pending: Mapping[str, Row]
                     and in_transit is not None
                     and (row.signature.size_bytes, row.signature.mtime_ns) not in in_transit
                 )
-                if row.is_folder:
-                    has_arrived = stat.S_ISDIR(tree.at(path).status().st_mode)
+                if row.is_folder and stat.S_ISDIR(tree.at(path).status().st_mode):
+                    has_arrived = True
+                    rules.finish_folder(tree, path)
                 if has_arrived or _was_placed(copy, Signature.at(tree.at(path)), row):
                     recovered[path] = row
                     recovered |= dict.fromkeys(with_ancestors([parent_of(path)]), FOLDER_ROW)
@@ -149,7 +152,7 @@ def _rescue_if_modified(tree: Tree, row: TrashRow, store: Store) -> None:
     in_trash = tree.at(stored_path(row))
     now = Signature.at(in_trash)
     set_aside = partial(make_conflict_copy, label=conflict_label("recovered", row.trashed_at))
-    if was_modified(row, now) and rescue(tree, row, in_trash, set_aside) is None:
+    if was_modified(row, now) and rescue(tree, row, in_trash, set_aside, store) is None:
         store.index.put_trash([as_local_change(row, now)])
 
 

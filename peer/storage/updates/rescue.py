@@ -9,6 +9,7 @@ import os
 import stat
 from collections.abc import Callable, Container, Iterable
 from contextlib import suppress
+from pathlib import Path
 
 from msgspec.structs import replace
 
@@ -17,6 +18,8 @@ from peer.paths import (
     base_name,
     conflict_copy_paths,
 )
+from peer.storage.access_rules import AccessRules
+from peer.storage.disk_errors import FATAL_ERRORS
 from peer.storage.index import (
     NEW_TREE,
     Signature,
@@ -31,10 +34,8 @@ from peer.storage.trash import (
     make_trash,
     stored_path,
 )
-from peer.storage.updates.disk_errors import FATAL_ERRORS
 from trimaran.system.durable_files import sync_open_folder
 from trimaran.system.entries import (
-    PROCESS_UMASK,
     DirEntryRef,
     Tree,
     remove_tree,
@@ -79,7 +80,7 @@ def make_conflict_copy(
     return candidate
 
 
-def rescue(tree: Tree, row: TrashRow, in_trash: DirEntryRef, set_aside: SetAside) -> str | None:
+def rescue(tree: Tree, row: TrashRow, in_trash: DirEntryRef, set_aside: SetAside, store: Store) -> str | None:
     """Bring a trashed entry back, as a conflict copy if its name is taken, and return its path. Raises OSError.
 
     If the update has removed the entry's directory, the directory is created again. Returns None if that is impossible,
@@ -88,7 +89,7 @@ def rescue(tree: Tree, row: TrashRow, in_trash: DirEntryRef, set_aside: SetAside
     """
     with Tree(tree.root) as fresh:
         try:
-            at, path = fresh.at(row.path, folder_mode=0o777 & ~PROCESS_UMASK), row.path
+            at, path = AccessRules(store.database, Path(row.folder)).with_parents(fresh, row.path), row.path
             try:
                 rename_in_use(in_trash, at)
             except FileExistsError:

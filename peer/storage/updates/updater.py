@@ -39,9 +39,12 @@ from peer.paths import (
     covering_path,
     fold_case,
     parent_of,
+    temporary_name,
 )
 from peer.patterns import DEFAULT_IGNORES, Patterns
 from peer.storage import sqlite_files
+from peer.storage.access_rules import AccessRules, set_file_access
+from peer.storage.disk_errors import FATAL_ERRORS, unless_unsupported
 from peer.storage.index import (
     NEW_TREE,
     ContentScope,
@@ -65,9 +68,7 @@ from peer.storage.trash import (
     stored_path,
     was_modified,
 )
-from peer.storage.updates.disk_errors import FATAL_ERRORS, unless_unsupported
 from peer.storage.updates.file_modes import (
-    change_group,
     regular_file_status,
     set_executable,
     with_executable_bit,
@@ -82,6 +83,7 @@ from peer.storage.updates.rescue import (
     rescue,
 )
 from peer.supervision.jobs import note_progress
+from trimaran.system.access import PROCESS_GROUP, Access, read_access
 from trimaran.system.durable_files import sync_open_folder
 from trimaran.system.entries import (
     PROCESS_UMASK,
@@ -96,7 +98,7 @@ from trimaran.system.entries import (
     rename_over,
 )
 from trimaran.system.file_systems import sync_file_system
-from trimaran.system.files import create_file, open_regular_file, write_all
+from trimaran.system.files import create_file, file_status, open_for_update, open_regular_file, write_all
 
 _BAD_NAME_ERRORS: Final = (errno.EINVAL, errno.EILSEQ, errno.ENAMETOOLONG)
 _BAD_NAME: Final = "this disk cannot store its name"
@@ -132,10 +134,18 @@ class Updater:
     _policy: Policy
     umask: int | None = None  # Applies to new entries. None means the daemon's.
     protects_idle_databases: bool = False
+    keeps_files_private: bool = False  # A new file that was private on its author's disk is private here.
 
     def __post_init__(self) -> None:
         self._parent = self._copy.parent.as_posix()
-        self._umask = PROCESS_UMASK if self.umask is None else self.umask
+        own_group = PROCESS_GROUP
+        if (staging := self._staging) is not None:
+            access = read_access(staging.folder, file_status(staging.folder))
+            staging.may_have_acls |= bool(access.default_acl)
+            if not access.mode & stat.S_ISGID:
+                own_group = access.group_id  # Some mounts choose the group themselves.
+        umask = PROCESS_UMASK if self.umask is None else self.umask
+        self._rules = AccessRules(self._store.database, self._copy.parent, umask, own_group)
         self._outcome = Outcome()
         self._staged: dict[str, Row] = {}  # The new rows of the staged entries, by target path.
         # The names of the staged links and duplicates, by target path. Every other file is named by its hash.
@@ -165,6 +175,10 @@ class Updater:
             if step.old is not None and not step.old.is_folder and not step.is_conflict:
                 self._trashed[step.path] = self._trash_row(step, step.old)
         self._replaces_files = bool(plan.drops) or any(step.old for step in plan.puts)
+        if not os.path.lexists(self._copy.path):
+            self._rules.forget(self._copy.top)  # They belong to a working copy that was here before.
+        leaving = {step.path: step.path for step in (*plan.drops, *plan.puts) if step.old is not None}
+        self._rules.save({**leaving, **plan.origins})
         claimed: set[bytes] = set()
         drops, puts = plan.drops, [step for step in plan.puts if self._stage(step, claimed)]
         if self._trashed:
@@ -207,7 +221,7 @@ class Updater:
                 staging = stack.enter_context(Tree(self._staging.folder))
                 target = stack.enter_context(Tree(staging.at(f"{NEW_TREE}/.").folder))
             if is_atomic:
-                self._changed_folders.update(link_tree(tree, target, self._copy.top))
+                self._changed_folders.update(link_tree(tree, target, self._copy.top, self._rules))
             for step in drops:
                 if self._is_replaceable(step):
                     self._run_step(step, self._drop, target, trash)
@@ -294,7 +308,7 @@ class Updater:
     # --- Preparation, before the journal is written ---
 
     def _stage(self, step: PathStep, claimed: set[bytes]) -> bool:
-        """Stage a new file or link with its mode and mtime, and return whether it is ready.
+        """Stage a new file or link with its access rules and mtime, and return whether it is ready.
 
         `claimed` collects the hashes of the staged files that have a target path. Further paths with the same
         content each get a duplicate.
@@ -322,39 +336,83 @@ class Updater:
                     raise
                 self._report(step, "this disk cannot store links")
                 return False
+            signature = Signature.at(DirEntryRef(staging.folder, name))
         elif new.is_file and staging.has(new.content):
             name = new.content.hex()
             if new.content in claimed:
                 name = self._staged_names[step.path] = f"put-{os.urandom(8).hex()}"
-                _duplicate(staging.folder, new.content.hex(), name)
+                create_file(name, folder=staging.folder).close()
+                _copy_content(staging.folder, new.content.hex(), name)
             claimed.add(new.content)
-            self._set_metadata(DirEntryRef(staging.folder, name), step, new)
+            signature = self._set_metadata(DirEntryRef(staging.folder, name), step, new)
             staging.mark_unsynced(name)
         else:
             return False
-        signature = Signature.at(DirEntryRef(staging.folder, name))
         self._staged[step.path] = Row(new.content, signature, new.executable)
         return True
 
-    def _set_metadata(self, staged: DirEntryRef, step: PathStep, entry: TargetEntry) -> None:
-        """Set the mode, group and mtime of a staged file. It inherits the mode and group of the file that it replaces."""
-        mode, mtime_ns = (0o777 if entry.executable else 0o666) & ~self._umask, entry.mtime_ns
-        if self._replaces_files and (old := regular_file_status(f"{self._parent}/{step.path}")):
-            mode = old.st_mode & 0o777 | stat.S_IRUSR
-            if step.is_conflict or self._sets_executable_bit(step.path, executable=entry.executable):
-                mode = with_executable_bit(mode, executable=entry.executable)
-            if not change_group(staged, old.st_gid):
-                # The file now belongs to another group, whose members must not gain access.
-                mode &= ~stat.S_IRWXG | (mode & stat.S_IRWXO) << 3
-            # Python's bytecode cache, make and rsync would miss a change that keeps both the size and the time. An
-            # earlier time is avoided too, because it may be that of the version before.
+    def _set_metadata(self, staged: DirEntryRef, step: PathStep, entry: TargetEntry) -> Signature:
+        """Set the access rules and the mtime of a staged file, and return its signature.
+
+        It takes over the rules of the file that it replaces.
+        """
+        path, executable, mtime_ns = step.path, entry.executable, entry.mtime_ns
+        old = regular_file_status(f"{self._parent}/{path}") if self._replaces_files else None
+        access = self._rules.existing(path, stat.S_IFREG) if old else None
+        keeps_bit = access and not (
+            step.is_conflict or self._sets_executable_bit(path, executable=executable)
+        )
+        if access is None:
+            is_private = entry.is_private and self.keeps_files_private
+            access = self._rules.of_new_file(path, executable=executable, is_private=is_private)
+        mode = access.mode & 0o777 | stat.S_IRUSR
+        if not keeps_bit:
+            mode = with_executable_bit(mode, executable=executable)
+        # Python's bytecode cache, make and rsync would miss a change that keeps both the size and the time. An earlier
+        # time is avoided too, because it may be that of the version before.
+        if old and old.st_size == entry.size_bytes:
             is_newer = mtime_ns // _MTIME_STEP_NS > old.st_mtime_ns // _MTIME_STEP_NS
-            if old.st_size == entry.size_bytes and not is_newer:
-                mtime_ns = old.st_mtime_ns + _MTIME_STEP_NS
-        with unless_unsupported():  # Some file systems do not support modes.
-            staged.set_mode(mode)
+            mtime_ns = mtime_ns if is_newer else old.st_mtime_ns + _MTIME_STEP_NS
         with unless_unsupported():  # Some file systems reject a time that is outside their range.
             staged.set_mtime(mtime_ns)
+        status = staged.status()
+        assert self._staging is not None
+        self._staging.may_have_acls |= bool(access.acl)
+        with unless_unsupported():  # Some file systems do not support modes.
+            if status.st_gid == access.group_id and not self._staging.may_have_acls:
+                staged.set_mode(mode)
+            else:
+                status = self._set_access(staged, path, access._replace(mode=mode), status.st_mtime_ns)
+        return Signature.from_stat(status)
+
+    def _set_access(self, staged: DirEntryRef, path: str, access: Access, mtime_ns: int) -> os.stat_result:
+        """Set the rules of the staged file for `path`, and return its status. Raises OSError.
+
+        A user who is not in a setgid directory's group cannot give a file to that group, but can create one there. The
+        content is then copied into such a file.
+        """
+        set_file_access(staged, access)
+        if (status := staged.status()).st_gid == access.group_id:
+            return status
+        folder = parent_of(path)
+        while folder and not self._rules.existing(folder, stat.S_IFDIR):
+            folder = parent_of(folder)
+        if self._rules.of_folder(folder).inherited(0, 0).group_id != access.group_id:
+            return status
+        copy = DirEntryRef(staged.folder, temporary_name())
+        with Tree(self._copy.parent) as tree:
+            empty = tree.at(f"{folder}/{copy.name}")
+            create_file(empty.name, folder=empty.folder).close()
+            try:
+                rename_new(empty, copy)
+            except OSError:
+                empty.unlink()
+                raise
+        _copy_content(staged.folder, staged.name, copy.name)
+        copy.set_mtime(mtime_ns)
+        set_file_access(copy, access)
+        rename_over(copy, staged)
+        return staged.status()
 
     def _sets_executable_bit(self, path: str, *, executable: bool) -> bool:
         """Whether the version decides the bit of an existing file. A merge keeps the local bit unless the version changed it."""
@@ -413,7 +471,7 @@ class Updater:
         self._outcome.rows[step.path] = None
 
     def _put(self, step: PathStep, tree: Tree, trash: int, set_aside: SetAside) -> None:
-        at = tree.at(step.path, folder_mode=0o777 & ~self._umask)
+        at = self._rules.with_parents(tree, step.path)
         self._changed_folders.add(parent_of(step.path))
         if step.is_conflict:
             self._outcome.conflict_copies.append(set_aside(at, at.folder, step.path))
@@ -433,7 +491,7 @@ class Updater:
                 with suppress(OSError):
                     rename_over(DirEntryRef(at.folder, base_name(old_path)), at)
             try:
-                make_folder(at, 0o777 & ~self._umask)
+                self._rules.make_folder(tree, step.path)
             except FileExistsError:
                 if not stat.S_ISDIR(at.status().st_mode):
                     raise
@@ -485,7 +543,7 @@ class Updater:
             return
         if not was_modified(row, now):
             outcome.trashed.append(row)
-        elif self._policy is Policy.MERGE and (path := rescue(tree, row, in_trash, set_aside)):
+        elif self._policy is Policy.MERGE and (path := rescue(tree, row, in_trash, set_aside, self._store)):
             outcome.conflict_copies.append(path)
         else:
             outcome.trashed.append(as_local_change(row, now))
@@ -520,12 +578,15 @@ class Updater:
                 sync_open_folder(fresh.at(f"{folder}/.".lstrip("/")).folder)
 
 
-def _duplicate(folder: int, name: str, new_name: str) -> None:
-    """Copy a file within an open directory. Raises OSError."""
-    with open_regular_file(name, folder=folder) as source, create_file(new_name, folder=folder) as target:
+def _copy_content(folder: int, name: str, empty_name: str) -> None:
+    """Copy a file into an empty one, within an open directory. Raises OSError."""
+    with ExitStack() as stack:
+        source = stack.enter_context(open_regular_file(name, folder=folder))
+        target = open_for_update(empty_name, folder=folder, creates=False)
+        stack.callback(os.close, target)
         offset = 0
         while block := os.read(source, _COPY_BLOCK_BYTES):
-            write_all(target.fileno(), block, offset)
+            write_all(target, block, offset)
             offset += len(block)
             note_progress()
 

@@ -26,6 +26,7 @@ from peer.storage.trash import Trash
 from peer.storage.updates.updater import Outcome, Updater
 from peer.sync import errors
 from peer.sync.change_log import log_update, routine_log
+from peer.sync.follow_moves import origins_of_puts
 from peer.sync.private_paths import database_identities, ignores_of, is_shared
 from peer.sync.receive.guards import blocked_private_paths, fits_issue_limit
 from peer.sync.receive.job import OutdatedPlanError, UpdateJob, Work, unchanged_files, unplaced_content
@@ -105,6 +106,8 @@ class Placer:
                 return job.request is not None  # A `get` removes nothing until it has every file.
             return step.new.number in work.needed and step.new.content not in staged
 
+        if work.plan.drops:
+            work.plan.origins = await asyncio.to_thread(origins_of_puts, work.plan)
         batch, rest = (work.plan, Plan()) if is_last else await asyncio.to_thread(work.plan.split, waits)
         if not (is_last or batch.drops or batch.puts or batch.keeps or batch.deleted_rows):
             return
@@ -184,6 +187,9 @@ class Placer:
             job.policy,
             umask,
             protects_idle_databases=job.is_two_way,
+            # Services read mirrors, and what scripts `get`. A build tool leaves many files private by accident.
+            keeps_files_private=live.synced_folder is not None
+            and not live.synced_folder.undoes_local_changes,
         )
         # A mirror keeps no local files, so it has none to protect.
         is_mirror = job.policy is Policy.MIRROR or work.checked_by is not None

@@ -10,7 +10,6 @@ import ctypes
 import errno
 import os
 import shutil
-import stat
 import struct
 import sys
 from collections.abc import Iterator
@@ -63,8 +62,8 @@ class DirEntryRef(NamedTuple):
     def set_mtime(self, mtime_ns: int) -> None:
         os.utime(self.name, ns=(mtime_ns, mtime_ns), dir_fd=self.folder)
 
-    def set_owner(self, user_id: int = -1, group_id: int = -1) -> None:
-        os.chown(self.name, user_id, group_id, dir_fd=self.folder, follow_symlinks=False)
+    def set_owner(self, user_id: int) -> None:
+        os.chown(self.name, user_id, -1, dir_fd=self.folder, follow_symlinks=False)
 
 
 def open_folder(path: Path, *, follows_links: bool = True) -> int:
@@ -118,16 +117,7 @@ def open_child(at: DirEntryRef, mode: int | None = None) -> int:
 
 
 def make_folder(at: DirEntryRef, mode: int) -> None:
-    """An inherited setgid bit is preserved, so that new files in a multi-user directory get its group."""
     os.mkdir(at.name, mode, dir_fd=at.folder)
-    if at.status().st_mode & ~stat.S_ISGID == stat.S_IFDIR | mode:
-        return
-    folder = open_child(at)
-    try:
-        with suppress(OSError):  # Some file systems do not support modes.
-            os.fchmod(folder, mode | os.fstat(folder).st_mode & stat.S_ISGID)
-    finally:
-        os.close(folder)
 
 
 def remove_tree(path: Path) -> None:

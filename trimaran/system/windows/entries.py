@@ -76,7 +76,7 @@ class DirEntryRef(NamedTuple):
         with self._open(native.WRITE_ATTRIBUTES) as entry:
             native.set_information(entry, native.BASIC, native.basic_information(mtime_ns), self.name)
 
-    def set_owner(self, user_id: int = -1, group_id: int = -1) -> None:
+    def set_owner(self, user_id: int) -> None:
         """Do nothing."""
 
 

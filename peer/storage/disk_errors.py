@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import errno
-from collections.abc import Iterator
-from contextlib import contextmanager
 from typing import Final
 
 # ENOTDIR and ELOOP mean that a parent is a file or symlink instead of a folder.
@@ -27,11 +25,11 @@ FATAL_ERRORS: Final = (
 )
 
 
-@contextmanager
-def unless_unsupported() -> Iterator[None]:
+class unless_unsupported:
     """Ignore that a disk cannot store some metadata. Drivers report that with many different errors."""
-    try:
-        yield
-    except OSError as error:
-        if error.errno in FATAL_ERRORS:
-            raise
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, _type: object, error: BaseException | None, _traceback: object) -> bool:
+        return isinstance(error, OSError) and error.errno not in FATAL_ERRORS
