@@ -24,7 +24,7 @@ from trimaran.formatting import format_count, format_names
 from trimaran.hints import command_line
 from trimaran.reports import ReplicaVersion
 from trimaran.structs import convert_struct
-from trimaran.system.entries import PROCESS_UMASK, DirEntryRef, Tree, rename_new
+from trimaran.system.entries import DirEntryRef, Tree, rename_new
 from trimaran.system.files import create_file
 
 DAMAGED_SUFFIX: Final = ".damaged"
@@ -95,7 +95,7 @@ def export_version(
 
 def _write_version(directory: ShareDirectory, manifest: Manifest, output: Path) -> list[str]:
     """Write all entries without following symlinks, and return the paths of missing and corrupt files."""
-    folder_mode, damaged = 0o777 & ~PROCESS_UMASK, []
+    folder_mode, damaged = 0o777, []
     if manifest.kind == "folder":
         output.mkdir()
     with Tree(output.parent) as tree:

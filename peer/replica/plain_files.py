@@ -115,7 +115,7 @@ def _create(root: Tree, share: StoredShare, path: str, content: bytes) -> None:
     """Create a directory or a symlink, or create or replace a hard link to an object. Raises OSError."""
     entry = root.at(path)
     if content == FOLDER:
-        make_folder(entry, 0o777 & ~PROCESS_UMASK)
+        make_folder(entry, 0o777)
     elif (target := link_target(content)) is not None:
         entry.make_link(target)
     else:

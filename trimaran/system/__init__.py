@@ -5,6 +5,7 @@
 | `entries` | Directory entries, found one name at a time and never through a link, and atomic renames. |
 | `paths` | Which names the system can store, and absolute paths. |
 | `files` | Opening files, reading and writing at an offset, and what the system knows about an open file. |
+| `access` | The mode, group and ACLs of an entry, and what a new one inherits from its directory. |
 | `file_systems` | Preallocation, copy-on-write clones, and facts about a file system. |
 | `mounts` | The mount points in a directory, and which disk a path leads to. |
 | `durable_files` | Flushing to disk, and replacing a small file atomically. |
@@ -15,6 +16,7 @@
 | `processes`, `child_processes`, `piped_child` | Finding, stopping and replacing processes; starting them. |
 | `forks` | Keeping the calling program from forking for a moment. |
 | `shell` | Wildcards and quotes in a typed path. |
+| `terminal` | Discarding pasted input. |
 | `features` | The features that a system lacks altogether. |
 | `resource_limits` | The limits on memory and file descriptors. |
 | `sockets`, `control_socket` | TCP options; the private socket between a client and its daemon. |

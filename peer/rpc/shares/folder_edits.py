@@ -15,6 +15,7 @@ from peer.rpc.shares.conflicts import change_files
 from peer.rpc.shares.new_paths import check_new_path
 from peer.rpc.shares.spooling import spool_upload
 from peer.storage import sqlite_files
+from peer.storage.access_rules import AccessRules, set_file_access
 from peer.storage.store import Store
 from peer.storage.trash import Trash, make_trash
 from peer.storage.unsafe_paths import reject_homes
@@ -29,7 +30,7 @@ from trimaran.errors import (
     usage_error,
 )
 from trimaran.formatting import format_names
-from trimaran.system.entries import PROCESS_UMASK, Tree, entries_below, is_link, rename_new
+from trimaran.system.entries import Tree, entries_below, is_link, rename_new
 
 
 async def publishing_copy(host: Host, group: str, name: str) -> LiveCopy:
@@ -72,7 +73,9 @@ async def save_into(
         with Tree(copy.parent) as tree, Tree(spooled.parent) as source:
             if (copy.parent / target).is_file():
                 trash.put(copy, tree, target)
-            rename_new(source.at(spooled.name), tree.at(target, folder_mode=0o777 & ~PROCESS_UMASK))
+            rules = AccessRules(store.database, copy.parent)
+            set_file_access(source.at(spooled.name), rules.of_new_file(target))
+            rename_new(source.at(spooled.name), rules.with_parents(tree, target))
 
     try:
         await change_files(host, live, place, f"uploaded {target!r} in the web UI")
@@ -91,7 +94,7 @@ async def create_directory(host: Host, live: LiveCopy, path: str, *, exist_ok: b
         if not exist_ok and Path(copy.path, path).exists():
             raise _exists_error(path)
         with Tree(Path(copy.path)) as tree:
-            tree.at(f"{path}/.", folder_mode=0o777 & ~PROCESS_UMASK)
+            tree.at(f"{path}/.", folder_mode=0o777)
 
     await change_files(host, live, create, f"created the directory {path!r} in the web UI")
 

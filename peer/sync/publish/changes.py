@@ -25,6 +25,7 @@ from peer.sync.publish.capture import Capturer
 from peer.sync.publish.consent_guard import ConsentGuard
 from peer.sync.publish.hashing import Hashing, build_manifest, shareable
 from peer.sync.publish.loss_guard import LossGuard
+from peer.sync.publish.private_marks import mark_private_files
 from peer.sync.publish.sender import VersionSender
 from peer.sync.scan.scanner import Scanner
 from peer.sync.state import transitions
@@ -176,6 +177,7 @@ class ChangePublisher:
             manifest = build_manifest(copy, after, busy)
         else:
             manifest = shareable(copy, lambda: next_version.next_manifest(parent, before, after, busy))
+        manifest = mark_private_files(manifest, parent, copy, updates)
         if lineage is not None:
             manifest = manifest.stamped(parent, lineage.stamp)
         return _NextVersion(manifest, updates, carried, needs_update)

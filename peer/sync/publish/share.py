@@ -35,6 +35,7 @@ from peer.sync.privacy.ledger import Ledger
 from peer.sync.private_paths import scan_options
 from peer.sync.publish.capture import Capturer
 from peer.sync.publish.hashing import Hashing, build_manifest
+from peer.sync.publish.private_marks import mark_private_files
 from peer.sync.publish.replace_guard import ReplaceGuard, overwrite_warning
 from peer.sync.publish.sender import VersionSender
 from peer.sync.publish.spooled import SpooledFiles
@@ -231,6 +232,10 @@ class SharePublisher:
                 await self.scan_source(live, request, head)
             raise
         manifest = await asyncio.to_thread(build_manifest, copy, tree)
+        # The user has not chosen the mode of a spooled file, and no folder syncs a send link, which has no group.
+        if copy.group.name and not request.is_spooled:
+            parent = await self._downloads.saved_manifest(head) if head else None
+            manifest = await asyncio.to_thread(mark_private_files, manifest, parent, copy, rows)
         # Parent 0 asks to create the share, so the trackers report a conflict if the name has other content.
         parent_id, lineage = 0, None
         if head is not None:

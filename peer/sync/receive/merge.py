@@ -29,6 +29,7 @@ from peer.paths import (
     with_ancestors,
 )
 from peer.storage import sqlite_files
+from peer.storage.access_rules import AccessRules
 from peer.storage.ignores import is_rule_file
 from peer.storage.index import ContentScope, FileStatus, Row, TrashReason
 from peer.storage.plan import (
@@ -264,6 +265,7 @@ class Merger:
             awaited,
             is_protected=is_protected,
             conflict_label=label,
+            rules=AccessRules(self._store.database, copy.parent),
         )
         if not job.is_two_way:
             return {}  # Its own moves are never published.

@@ -161,7 +161,14 @@ class Rollout:
             return "unwanted", reason
 
         # A private file does not delay a rollout, unless the version needs its path.
-        if status.code in ("secrets", "other-spelling", "ignore-file", "not-shareable", "unreadable"):
+        if status.code in (
+            "secrets",
+            "git-ignored",
+            "git-tree",
+            "ignore-file",
+            "not-shareable",
+            "unreadable",
+        ):
             return ("done", "") if has_arrived else ("failed", "a local file is in the way")
         if status.state is SyncState.BLOCKED:
             return "failed", reason

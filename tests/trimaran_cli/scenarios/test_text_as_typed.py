@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import os
+import pty
+import select
 import subprocess
 import sys
 from collections.abc import Callable
@@ -41,6 +44,20 @@ def test_the_prompt_reads_a_wrapped_invite(ana: Person, person: Callable[[str], 
     link = ana.answer("invite", "create", "mail")["link"]
     typed = f"Hi Cho,\n\n> {link[:50]}\n> {link[50:]}\n"
     assert "You are in mail" in person("cho").on_terminal("join", "--name", "cho", typed=typed)
+
+
+def test_the_rest_of_a_pasted_mail_is_left_for_no_other_reader(
+    ana: Person, person: Callable[[str], Person]
+) -> None:
+    ana.answer("group", "create", "signed")
+    typed = f"{ana.answer('invite', 'create', 'signed')['link']}\nRegards\n"
+    controller, terminal = pty.openpty()
+    os.write(controller, typed.encode())
+    command = [sys.executable, "-m", "trimaran", "join", "--name", "eve"]
+    subprocess.run(command, env=person("eve").environment, stdin=terminal, timeout=HANG_SECONDS, check=True)
+    assert not select.select([terminal], [], [], 0)[0]
+    os.close(terminal)
+    os.close(controller)
 
 
 def test_a_password_and_a_ca_in_other_encodings_work(

@@ -7,6 +7,7 @@ from trimaran.errors import TrimaranError, UsageError, usage_error
 from trimaran.formatting import printable
 from trimaran.hints import DEVICE_INVITE_HINT
 from trimaran.pasted_links import find_link
+from trimaran.system.terminal import discard_unread_input
 from trimaran_cli.commands.common.stdin_lines import stdin_lines
 from trimaran_cli.common_options import login_name
 from trimaran_cli.signals import while_typing
@@ -59,6 +60,8 @@ def ask_link(prompt: str) -> str:
                 break
             if is_terminal and is_first:
                 sys.stderr.write("Waiting for the rest of the invite. Ctrl-C cancels.\n")
+    if is_terminal:
+        discard_unread_input()  # The rest of a pasted mail must not answer the next prompt, or reach the shell.
     if not text:
         raise usage_error("Nothing was typed.", "Nothing was done.")
     return text
