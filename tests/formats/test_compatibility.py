@@ -18,6 +18,11 @@ RAISED_IN_REQUESTS: dict[str, str] = {
         f"redundant_stamps: [int(ge=0, le={2**63 - 1}), ...](max_length=3000)"
     )
 }
+# Records that have lost fields, each with the record that reads those fields from stored data.
+MIGRATED: dict[str, str] = {
+    "WorkingCopy (map)": "holds._StoredCopy (map)",
+    "HeldChange (array)": "holds._StoredChange (array)",
+}
 # Content is identified by hashes, so these samples may not even grow.
 IMMUTABLE = (
     "chunk_boundaries.txt",
@@ -65,7 +70,11 @@ def incompatible_changes(old_description: str, new_description: str) -> Iterator
             yield f"changed or removed: {heading}"
             continue
         for position, field in enumerate(old_fields):
-            candidates = new_fields[position : position + 1] if "(array" in heading else new_fields
+            readers = new_fields, new_records.get(MIGRATED.get(heading, ""), [])
+            is_array = "(array" in heading
+            candidates = [
+                one for fields in readers for one in (fields[position : position + 1] if is_array else fields)
+            ]
             if not any(extends(candidate, field) for candidate in candidates):
                 yield f"changed, moved or removed in {heading}: {field}"
         old_names = {field.partition(": ")[0] for field in old_fields}

@@ -12,7 +12,7 @@ from state_machine.cluster_version import CLUSTER_VERSION_MAX
 from testkit.files import read, write
 from testkit.network.ports import free_base_port
 from testkit.processes import ROOT, kill_daemon
-from testkit.upgrades.releases import RELEASED_COMMITS, Installation, read_released
+from testkit.upgrades.releases import RELEASED_COMMITS, Installation, install_release, read_released
 from testkit.upgrades.team import Member, running_team, upgrade_team, wait_for
 from trimaran import __version__
 
@@ -93,3 +93,40 @@ def test_a_folder_that_a_release_has_stopped_publishes_no_deletion(
     ben.answer("join", TRIMARAN_INVITE=ana.answer("invite", "create", "crew")["link"])
     wait_for("the question", lambda: ben.folder()["questions"])
     assert read(ana.work).keys() == {"kept", "deleted", "added"}
+
+
+def test_the_open_questions_of_a_release_stay_open(tmp_path: Path, current: Installation) -> None:
+    (tmp_path / "released").mkdir()
+    released = install_release("1.2.0", tmp_path / "released")
+    ana, ben = Member(tmp_path / "ana", released), Member(tmp_path / "ben", released)
+
+    def held() -> set[str]:
+        return {Path(path).name for question in ben.folder()["questions"] for path in question["paths"]}
+
+    try:
+        ana.start("--name", "ana", "--base-port", str(free_base_port(1)))
+        ana.answer("group", "create", "crew")
+        ben.answer("join", "--name", "ben", TRIMARAN_INVITE=ana.answer("invite", "create", "crew")["link"])
+        ana.answer("sync", "add", "crew/work", write(ana.work, {".trimaranignore": "diary"}, kept="kept"))
+        ben.answer("sync", "add", "crew/work", ben.work)
+        ben.wait_for_file("kept", "kept")
+        write(ben.work, diary="diary")
+        write(ana.work, {".trimaranignore": "other"})
+        wait_for("the question about the rule", held)
+        ben.answer("stop")
+        ana.answer("member", "remove", "crew", "ben", "--yes")
+        write(ben.work, offer="offer", kept=None)
+        ben.answer("join", TRIMARAN_INVITE=ana.answer("invite", "create", "crew")["link"])
+        wait_for("the question about the changes", lambda: held() == {"diary", "offer", "kept"})
+
+        ben.upgrade(current)
+        for step in ("upgraded", "restarted"):
+            write(ben.work, {step: step, "copy": "offer"})
+            ana.wait_for_file(step, step)
+            wait_for("the same questions", lambda: held() == {"diary", "offer", "kept", "copy"})
+            ben.answer("stop")
+            ben.start()
+        assert read(ana.work).keys() == {".trimaranignore", "kept", "upgraded", "restarted"}
+    finally:
+        for member in (ana, ben):
+            kill_daemon(member.home)
