@@ -52,10 +52,10 @@ async def start_team(page: Any, name: str, group: str) -> None:
 
 
 async def share_folder(page: Any, folder: Path) -> None:
-    """Share a folder that is directly in the user's home directory with the open group, in two-way sync."""
+    """Share a folder with files that is directly in the user's home directory with the open group, in two-way sync."""
     await click(page, "Add")
     await page.get_by_role("menuitem", name="A folder").click()
-    await click(page.get_by_role("dialog"), folder.name, f"Add {folder.name}")
+    await click(page.get_by_role("dialog"), folder.name, f"Add {folder.name}", "Share files")
     await page.get_by_text(f"{folder.name} was added to").wait_for()
 
 

@@ -52,6 +52,7 @@ from peer.rpc.shares import (  # noqa: F401
     streams,
     sync,
     sync_offers,
+    sync_preview,
     sync_wait,
     versions,
 )

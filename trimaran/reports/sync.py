@@ -321,6 +321,17 @@ class Rollout(FrozenStruct):
         return summary
 
 
+class PublishPreview(FrozenStruct):
+    """What a command would publish from the directory `path`. The other paths are relative to it."""
+
+    path: str
+    files: list[
+        str
+    ] = []  # The added and changed files and links, except the ignored, excluded and held ones.
+    git_ignored: dict[str, str] = {}  # The paths that wait for a choice about what Git ignores, with reasons.
+    warnings: tuple[str, ...] = ()
+
+
 class SyncOffer(FrozenStruct):
     """A folder that all members edit, and that this device does not sync yet."""
 

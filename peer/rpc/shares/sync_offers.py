@@ -12,7 +12,6 @@ from pathlib import Path
 from typing import Final
 
 import msgspec
-from msgspec import Struct
 from msgspec.structs import replace
 
 from cluster.api import types as t
@@ -22,11 +21,9 @@ from peer.rpc.folders import default_parent
 from peer.rpc.host import Host, handles
 from peer.rpc.shares.files import list_files
 from peer.rpc.shares.sync import current_settings, default_path
-from peer.session.engine import Engine
+from peer.rpc.shares.sync_preview import preview
 from peer.storage.unsafe_paths import first_unsafe_path
-from peer.sync.planning.situation import Presence
 from peer.sync.state.folder_settings import has_content
-from peer.sync.state.local_state import Observation
 from trimaran.errors import TrimaranError
 from trimaran.reports import SharedFile, SyncOffer
 from trimaran.rpc.sync import Sync
@@ -65,16 +62,10 @@ async def open_offers(host: Host, group: str, folders: Mapping[int, str]) -> set
     return {share_id for share_id in unsynced - declined if folders[share_id] not in chosen}
 
 
-class SyncTarget(Struct, frozen=True):
-    path: str
-    # Whether the directory has files that the user may not expect two-way sync to publish.
-    has_other_files: bool
+async def sync_target(host: Host, group: str, name: str) -> str:
+    """Return the directory in which a share, or a whole group if `name` is "", would be synced.
 
-
-async def sync_target(host: Host, group: str, name: str, path: str = "") -> SyncTarget:
-    """Describe the directory in which a share, or a whole group if `name` is "", would be synced.
-
-    Without a `path`, that is the share's working copy, or else its default directory. Raises `OSError`.
+    That is the share's working copy, or else its default directory. Raises `OSError`.
     """
     engine = await host.engine()
     group_id = engine.agent.credentials.group_id(group)  # A deleted group may have had the same name.
@@ -82,27 +73,7 @@ async def sync_target(host: Host, group: str, name: str, path: str = "") -> Sync
     own_paths = [
         copy.path for copy in copies if copy.group.id == group_id and copy.base and not copy.is_removed
     ]
-    is_chosen = bool(path)
-    if not is_chosen:
-        path = own_paths[-1] if own_paths else (await default_path(host, group, name)).as_posix()
-    resolved = await asyncio.to_thread(real_path, path)
-    # Other members can rename a share, so its name does not tell the user where a working copy elsewhere is.
-    expected = await asyncio.to_thread(_real_default_path, host.options.home_folder, group, name)
-    observation = await _scan(engine, resolved)
-    # The action that passes a path has already named the added files.
-    has_unseen_files = not is_chosen and bool(observation.added or observation.extras)
-    is_expected_copy = resolved == expected and resolved in own_paths and not has_unseen_files
-    has_other_files = not is_expected_copy and await asyncio.to_thread(has_content, resolved)
-    return SyncTarget(path, has_other_files)
-
-
-async def _scan(engine: Engine, path: str) -> Observation:
-    """Return the local changes of the working copy at a path. They are empty if there is none, or if it is gone."""
-    for live in engine.sync.copies.at(path):
-        await engine.sync.scanner.scan_all([live], skips_locked=True)
-        if live.local.observation.presence is Presence.PRESENT:
-            return live.local.observation
-    return Observation()
+    return own_paths[-1] if own_paths else (await default_path(host, group, name)).as_posix()
 
 
 def _real_default_path(home: Path, group: str, name: str) -> str:
@@ -115,26 +86,30 @@ async def list_offers(host: Host, group: str) -> list[SyncOffer]:
     offered = await open_offers(host, group, {share_id: share.name for share_id, share in folders.items()})
     offers = []
     for share in (share for share_id, share in folders.items() if share_id in offered):
-        target = await sync_target(host, group, share.name)
-        # Another member has chosen the name, and syncing an existing directory would publish its files.
-        if not target.has_other_files and await _may_be_synced(host, group, share.name, target.path):
+        path = await sync_target(host, group, share.name)
+        if await _needs_no_question(host, group, share.name, path):
             offers.append(
-                SyncOffer(
-                    share_id=share.share_id, name=share.name, size_bytes=share.size_bytes, path=target.path
-                )
+                SyncOffer(share_id=share.share_id, name=share.name, size_bytes=share.size_bytes, path=path)
             )
     return offers
 
 
-async def _may_be_synced(host: Host, group: str, name: str, path: str) -> bool:
-    """Whether `sync add` would accept a directory for a two-way folder."""
-    engine = await host.engine()
+async def _needs_no_question(host: Host, group: str, name: str, path: str) -> bool:
+    """Whether `sync add` would accept a directory for a two-way folder, and would publish none of its files."""
+    engine, shared = await host.engine(), f"{group}/{name}"
     try:
-        _, folder = await current_settings(engine, f"{group}/{name}", Path(path), "two-way")
+        _, folder = await current_settings(engine, shared, Path(path), "two-way")
         await engine.sync.folders.check(replace(folder, mode="two-way"))
+        if not await asyncio.to_thread(has_content, folder.path):
+            return True
+        # Other members can rename a share, so its name does not tell the user where a working copy elsewhere is.
+        expected = await asyncio.to_thread(_real_default_path, host.options.home_folder, group, name)
+        is_working_copy = any(live.copy.base for live in engine.sync.copies.at(folder.path))
+        if folder.path != expected or not is_working_copy:
+            return False
+        return not (await preview(host, shared, Path(path), "two-way")).files
     except TrimaranError:
         return False
-    return True
 
 
 @handles(Sync._decline)

@@ -13,6 +13,7 @@ const SLOW_ACTIONS = new Set([
   "client.diff",
   "client.log",
   "files.stat",
+  "sync.preview",
   "ui.browse",
   "ui.changes",
   "ui.preview",

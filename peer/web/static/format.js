@@ -51,6 +51,19 @@ export function formatDeviceLabel(label) {
   return formatDevice({ user, device });
 }
 
+/** Return the path that an `exact_pattern` of the daemon matches. */
+export const pathOfPattern = (pattern) => pattern.slice(1).replace(/\\(.)/g, "$1");
+
+/** Replace the backticks around Git commands, which the daemon writes for a terminal. */
+export const quoteGitCommands = (text) => text.replace(/`(git \w+)`/g, "“$1”");
+
+/** Return the type of the invite in a pasted text, such as "device". A mail program may have wrapped and quoted it anywhere. */
+export const inviteType = (text) =>
+  text
+    .replace(/[\s>|\p{Cf}]/gu, "")
+    .match(/trimaran-(\w+):/i)?.[1]
+    .toLowerCase();
+
 export const NAMES_SHOWN = 5;
 
 /** Join names as "a, b and c". Names beyond `NAMES_SHOWN` are only counted. `total` is Infinity if it is unknown. */

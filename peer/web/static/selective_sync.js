@@ -5,18 +5,9 @@
 
 import { html, useState } from "/preact.js";
 import { callAction } from "/api.js";
-import {
-  Dialog,
-  ErrorNote,
-  Icon,
-  SafeName,
-  iconOf,
-  showDialog,
-  showPrompt,
-  showToast,
-  useAction,
-} from "/components.js";
-import { formatList, formatSize, pluralize } from "/format.js";
+import { Dialog, ErrorNote, Icon, SafeName, iconOf, showDialog, showToast, useAction } from "/components.js";
+import { formatList, formatSize, pathOfPattern, pluralize } from "/format.js";
+import { confirmPublishing } from "/publishing.js";
 import { useQuery } from "/queries.js";
 import { canWrite } from "/roles.js";
 import { FilePicker } from "/sharing.js";
@@ -38,9 +29,7 @@ export const targetOf = ({ group, name }) => (name ? `${group}/${name}` : group)
 const exactPattern = (path) => `/${path.replace(/[\\*?[\] ]/g, "\\$&")}`;
 
 export const deselectedPaths = (folder) =>
-  folder.exclude
-    .filter((pattern) => EXACT_PATTERN.test(pattern))
-    .map((pattern) => pattern.slice(1).replace(/\\(.)/g, "$1"));
+  folder.exclude.filter((pattern) => EXACT_PATTERN.test(pattern)).map(pathOfPattern);
 
 const isWithin = (path, parent) => `${path}/`.startsWith(`${parent}/`);
 
@@ -165,29 +154,24 @@ export function SyncDialog({ group, name, files, synced, onDialog, onClose }) {
 
 /**
  * Start to sync a group, or its share `name`, and return true unless the user cancels. `path` defaults to the share's
- * working copy, or else to its default directory. Ask first if unrelated files would be published.
+ * working copy, or else to its default directory. Ask first if local files would be published.
  */
 export async function startSync(
   group,
   name,
   { path = "", publishes = canWrite(group), deselected = [] } = {},
 ) {
-  const target = await callAction("ui.sync_target", { group: group.name, name, path });
-  const prompt = {
-    title: `Add everything in this folder to ${group.name}?`,
-    text: `The files that are already in ${target.path} are added to the group, and every member who may write can edit them.`,
-    yes: "Sync both ways",
-  };
-  if (publishes && target.has_other_files && !(await showPrompt(prompt))) {
-    return false;
-  }
-  const { warnings } = await callAction("sync.add", {
+  const request = {
     shared: targetOf({ group: group.name, name }),
-    path: target.path,
+    path: path || (await callAction("ui.sync_target", { group: group.name, name })),
     mode: publishes ? "two-way" : "receive-only",
     exclude: deselected.map(exactPattern),
-  });
-  showToast(warnings[0] ?? `Started to sync ${name || group.name} in ${target.path}.`);
+  };
+  if (publishes && !(await confirmPublishing(request, { yes: "Sync both ways" }))) {
+    return false;
+  }
+  const { warnings } = await callAction("sync.add", request);
+  showToast(warnings[0] ?? `Started to sync ${name || group.name} in ${request.path}.`);
   return true;
 }
 
@@ -204,7 +188,7 @@ function StartDialog({ group, name, files, onClose }) {
   const [path, setPath] = useState("");
   const [isPicking, setPicking] = useState(false);
   const [busy, error, run] = useAction();
-  const target = useQuery("ui.sync_target", { group: group.name, name, path }, null, 0).data;
+  const target = useQuery("ui.sync_target", { group: group.name, name }, null, 0).data;
   const start = async () => {
     if (await startSync(group, name, { path, publishes, deselected })) {
       onClose();
@@ -216,7 +200,7 @@ function StartDialog({ group, name, files, onClose }) {
       onClose=${() => setPicking(false)}/>`;
   }
   return html`<${Dialog} title=${`Sync ${name || group.name}`} onClose=${onClose}>
-    <p>The selected files, and new ones, are downloaded to <code>${path || target?.path || "…"}</code></p>
+    <p>The selected files, and new ones, are downloaded to <code>${path || target || "…"}</code></p>
     ${files.length > 0 && html`<${Tree} group=${group.name} name=${name} files=${files} deselected=${deselected} onChange=${setDeselected}/>`}
     ${
       mayPublish &&

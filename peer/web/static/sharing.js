@@ -5,8 +5,9 @@
 import { html, useEffect, useRef, useState } from "/preact.js";
 import { ApiError, callAction, uploadFile, withHints } from "/api.js";
 import { Dialog, ErrorNote, Icon, SafeName, iconOf, showPrompt, showToast, useAction } from "/components.js";
-import { formatList, pluralize } from "/format.js";
+import { formatList, pathOfPattern, pluralize } from "/format.js";
 import { runJob, runSingleJob } from "/jobs.js";
+import { PathList, confirmPublishing } from "/publishing.js";
 
 /** This must agree with `is_rule_file` in the daemon. */
 const RULE_FILES = ["pyvenv.cfg", "CACHEDIR.TAG", ".gitignore", ".trimaranignore"];
@@ -18,16 +19,15 @@ function uploadRank(name) {
   return index < 0 ? Number.MAX_SAFE_INTEGER : parts.length * RULE_FILES.length + index;
 }
 
-/** Ask whether to publish new versions of existing shares. `warning` is optional. */
-const askToReplace = (group, names, warning) =>
-  showPrompt({
-    title: `Replace ${names.length === 1 ? names[0] : pluralize(names.length, "file")} for everyone?`,
-    text: html`${group} already has ${names.length === 1 ? "this name" : formatList(names)}.
+/** Return the prompt that asks whether to publish new versions of existing shares. `warning` is optional. */
+const replacePrompt = (group, names, warning) => ({
+  title: `Replace ${names.length === 1 ? names[0] : pluralize(names.length, "file")} for everyone?`,
+  text: html`${group} already has ${names.length === 1 ? "this name" : formatList(names)}.
     ${" "}The earlier version remains in the history.
     ${warning && html` <strong>${warning}</strong>`}`,
-    yes: "Replace",
-    no: "Skip",
-  });
+  yes: "Replace",
+  no: "Skip",
+});
 
 /**
  * Return the Set of `existing` names that the group already has, and those that are `forbidden` to replace.
@@ -80,7 +80,7 @@ export async function uploadAndShare(target, picked) {
     warning = `Your copy in ${target.defaultFolder} under ${subject} goes to the trash, including any changes.`;
   }
   const skipped = new Set(
-    replaceable.length && !(await askToReplace(group, replaceable, warning)) ? replaceable : [],
+    replaceable.length && !(await showPrompt(replacePrompt(group, replaceable, warning))) ? replaceable : [],
   );
   const wanted = picked.filter((file) => !skipped.has(file.name));
   const isDone = await runJob("Adding", wanted, async (file, onProgress) => {
@@ -188,7 +188,50 @@ export function NewFolderDialog({ group, parent, onClose }) {
         <button class="main" disabled=${busy || !name.trim()}>Create</button></div></form><//>`;
 }
 
-/** Share a local path in place, and with `sync` keep it in two-way sync. Ask before replacing a share or publishing files that look like secrets. */
+/** Ask whether to publish paths that may be private. `reasons` is a Map by path. Resolves to true, "other" or false. */
+const askAboutPrivate = (reasons, prompt) =>
+  showPrompt({
+    ...prompt,
+    note: html`<${PathList} label="Files that may be private" paths=${[...reasons.keys()]} notes=${reasons}/>`,
+    danger: true,
+  });
+
+/** Return the option `git` that the user chooses for the paths that Git ignores, or false. */
+async function askAboutGitIgnored(name, reasons) {
+  const answer = await askAboutPrivate(new Map(Object.entries(reasons)), {
+    title: "Add what Git ignores?",
+    text: `Your answer also applies to what Git ignores in ${name} later.`,
+    yes: "Share them",
+    other: "Leave them out",
+  });
+  return answer && [answer === "other" ? "skip-ignored" : "share-ignored"];
+}
+
+/** Ask about the paths of an error "secrets", and return the `options` with the answer, or false. */
+async function askAboutSecrets(group, failure, options, seen) {
+  const listed = failure.details.map((detail) => detail.match(/^(.*?): (.*)$/s).slice(1));
+  const reasons = new Map(listed.map(([pattern, reason]) => [pathOfPattern(pattern), reason]));
+  const answer = await askAboutPrivate(reasons, {
+    title: "Add files that look like secrets?",
+    text: failure.message,
+    yes: `Let everyone in ${group} see them`,
+    other: "Exclude",
+  });
+  if (answer === true) {
+    for (const path of reasons.keys()) {
+      seen.add(path);
+    }
+  }
+  // The answer covers only the listed files. Any other secret leads to another question.
+  const option = answer === "other" ? "exclude" : "allow_secrets";
+  const patterns = listed.map(([pattern]) => pattern);
+  return answer && { ...options, [option]: [...(options[option] ?? []), ...patterns] };
+}
+
+/**
+ * Share a local path in place, and with `sync` keep it in two-way sync. Ask before publishing the files of a folder,
+ * replacing a share, or publishing files that may be private.
+ */
 export async function sharePath(target, { path, name, sync }) {
   const group = target.group.name;
   // A working copy can have a different name than its share, for example after a rename.
@@ -200,51 +243,62 @@ export async function sharePath(target, { path, name, sync }) {
   }
   const { existing, forbidden } = findNameClashes(target, [name]);
   const replace = existing.has(name) && !forbidden.size;
-  if (replace && !(await askToReplace(group, [name]))) {
-    return;
-  }
-  let answers = {}; // The options of the last attempt. The synced folder gets the same answers about secrets.
-  const share = (options) => {
-    answers = options;
-    return callAction("client.share", { path, group, replace, ...options }).catch(async (failure) => {
-      // Any member may seed identical content, so only the daemon knows whether this is a replacement.
-      if (["conflict", "denied"].includes(failure.code) && forbidden.size) {
-        throw cannotReplaceError(target, name);
-      }
-      if (failure.code === "mass-deletion") {
-        const prompt = {
-          title: `Replace ${name} anyway?`,
-          text: failure.message,
-          yes: "Replace",
-          danger: true,
-        };
-        return (await showPrompt(prompt)) && share({ ...options, allow_mass_deletion: true });
-      }
-      if (failure.code !== "secrets") {
-        throw failure;
-      }
-      const answer = await showPrompt({
-        title: "Add files that look like secrets?",
-        text: `${failure.message} ${failure.details.join("; ")}.`,
-        yes: `Let everyone in ${group} see them`,
-        danger: true,
-        other: "Exclude",
-      });
-      // The answer covers only the listed files. Any other secret leads to another question.
-      const option = answer === "other" ? "exclude" : "allow_secrets";
-      const patterns = failure.details.map((detail) => detail.split(": ")[0]);
-      return answer && share({ ...options, [option]: [...(options[option] ?? []), ...patterns] });
-    });
+  const shared = `${group}/${name}`;
+  const seen = new Set();
+  let asksToReplace = replace;
+  let answers = {}; // The patterns and the choice about Git. The synced folder gets them too.
+  // Each answer can change which files are published, so every attempt lists them anew.
+  const confirmFiles = async () => {
+    const request = { shared, path, mode: sync ? "two-way" : null, is_share: true, ...answers };
+    const preview = await callAction("sync.preview", request);
+    if (Object.keys(preview.git_ignored).length && !answers.git) {
+      answers.git = await askAboutGitIgnored(name, preview.git_ignored);
+      return answers.git && confirmFiles();
+    }
+    const prompt = asksToReplace ? replacePrompt(group, [name]) : { yes: "Share files" };
+    if (asksToReplace && !preview.files.length) {
+      asksToReplace = false;
+      return (await showPrompt(prompt)) && confirmFiles();
+    }
+    asksToReplace = false;
+    return confirmPublishing(request, prompt, { seen, preview });
+  };
+  const share = async (options) => {
+    if (!(await confirmFiles())) {
+      return false;
+    }
+    return callAction("client.share", { path, group, replace, ...answers, ...options }).catch(
+      async (failure) => {
+        // Any member may seed identical content, so only the daemon knows whether this is a replacement.
+        if (["conflict", "denied"].includes(failure.code) && forbidden.size) {
+          throw cannotReplaceError(target, name);
+        }
+        if (failure.code === "mass-deletion") {
+          const prompt = {
+            title: `Replace ${name} anyway?`,
+            text: failure.message,
+            yes: "Replace",
+            danger: true,
+          };
+          return (await showPrompt(prompt)) && share({ allow_mass_deletion: true });
+        }
+        if (failure.code !== "secrets") {
+          throw failure;
+        }
+        answers = await askAboutSecrets(group, failure, answers, seen);
+        return answers && share(options);
+      },
+    );
   };
   await runSingleJob("Reading", { name }, async () => {
     const report = await share({}).catch(addShareHints);
     if (!report) {
       return;
     }
-    if (sync) {
-      const shared = `${group}/${name}`;
-      const { exclude, allow_secrets } = answers;
-      await callAction("sync.add", { shared, path, mode: "two-way", exclude, allow_secrets });
+    // Files may have appeared while the others were hashed.
+    const request = { shared, path, mode: "two-way", ...answers };
+    if (sync && (await confirmPublishing(request, { yes: "Share files" }, { seen }))) {
+      await callAction("sync.add", request);
       if (!existing.size) {
         await callAction("sync.editors", { shared, editors: "all" });
       }

@@ -1,7 +1,7 @@
 // The panel of synced folders: the state of each, what it waits for, and the questions and conflicts that need an
 // answer. A `folder` is a `SyncFolder` report from the daemon, whose paths are absolute.
 
-import { html, useEffect, useState } from "/preact.js";
+import { html, useEffect, useMemo, useState } from "/preact.js";
 import { callAction } from "/api.js";
 import {
   ErrorNote,
@@ -13,8 +13,17 @@ import {
   useAction,
   withoutCommands,
 } from "/components.js";
-import { formatDeviceLabel, formatList, formatSize, formatTime, pluralize, shellQuote } from "/format.js";
+import {
+  formatDeviceLabel,
+  formatList,
+  formatSize,
+  formatTime,
+  pluralize,
+  quoteGitCommands,
+  shellQuote,
+} from "/format.js";
 import { Preview } from "/preview.js";
+import { PathList } from "/publishing.js";
 import { useQuery } from "/queries.js";
 import { folderRoute, routeTo, shareRef } from "/routes.js";
 import { SYNC_EFFECTS, SelectionDialog, deselectedPaths, targetOf } from "/selective_sync.js";
@@ -197,12 +206,12 @@ function Activity({ folder }) {
     return short.length > 0 && formatList(short, "and", total);
   };
   const totalIfCut = (paths) => (paths.length < PATHS_MAX ? undefined : Infinity);
-  const asked = folder.questions.flatMap((question) => question.paths);
+  const asked = new Set(folder.questions.flatMap((question) => question.paths));
   const rows = [
     [
       folder.mode === "receive-only" || folder.sync_state === "up-to-date" ? "Not shared" : "Not shared yet",
       names(
-        folder.unpublished.filter((path) => !asked.includes(path)),
+        folder.unpublished.filter((path) => !asked.has(path)),
         totalIfCut(folder.unpublished),
       ),
     ],
@@ -343,23 +352,24 @@ export function deletionItems({ group, deletions }, mayWrite) {
 function Question({ folder, question }) {
   const { id, message, answers } = question;
   const count = question.count + question.published_count;
-  const noteFor = (path) => {
-    const note = question.deleted_paths.includes(path) ? "deleted" : question.reasons[path];
-    return note ? ` (${note})` : "";
-  };
-  const names = [
-    ...question.paths.map(
-      (path) => shortPath(folder, path) + noteFor(path),
-    ),
-    ...question.published_paths.map((path) => `${shortPath(folder, path)} (already shared)`),
-  ];
+  const [isOpen, setOpen] = useState(false);
+  // The id changes with the paths, so a long list is not rendered again with every report.
+  const [paths, notes] = useMemo(() => {
+    const deleted = new Set(question.deleted_paths);
+    const entries = [
+      ...question.paths.map((path) => [path, deleted.has(path) ? "deleted" : question.reasons[path]]),
+      ...question.published_paths.map((path) => [path, "already shared"]),
+    ].map(([path, note]) => [shortPath(folder, path), note]);
+    return [entries.map(([path]) => path), new Map(entries)];
+  }, [id]);
+  const list = html`<${PathList} label="Affected files" paths=${paths} notes=${notes}/>`;
   const send = (answer) => callAction("sync.answer", { shared: targetOf(folder), answer, question: id });
-  return html`<${Item} title=${message} answers=${Object.entries(answers).map(([answer, label]) => [label, () => send(answer)])}>
+  return html`<${Item} title=${quoteGitCommands(message)} answers=${Object.entries(answers).map(([answer, label]) => [label, () => send(answer)])}>
     ${
       count <= ITEMS_SHOWN
-        ? html`<${SafeName}>${formatList(names)}<//>`
-        : html`<details><summary><${SafeName}>${names[0]}<//> and ${pluralize(count - 1, "other")}</summary>
-          <ul class="held" tabindex="0" aria-label="Affected files">${names.map((name) => html`<li><${SafeName}>${name}<//></li>`)}</ul></details>`
+        ? list
+        : html`<details onToggle=${(event) => setOpen(event.target.open)}>
+          <summary><${SafeName}>${paths[0]}<//> and ${pluralize(count - 1, "other")}</summary>${isOpen && list}</details>`
     }<//>`;
 }
 

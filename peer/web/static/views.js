@@ -5,7 +5,7 @@ import { callAction, quit, withHints } from "/api.js";
 import { Advanced, ErrorNote, SafeName, highlightCommands, showPrompt, useAction } from "/components.js";
 import { Details } from "/details.js";
 import { Devices } from "/devices.js";
-import { formatDevice, pluralize } from "/format.js";
+import { formatDevice, pluralize, inviteType } from "/format.js";
 import { NetworkSwitch } from "/network.js";
 import { formatUser } from "/roles.js";
 import { useQuery } from "/queries.js";
@@ -214,7 +214,7 @@ export function NewGroup({ isFirst, me, onDone }) {
     async (event) => {
       event.preventDefault();
       const group = event.target.group.value.trim();
-      const isLink = /trimaran-\w+:/i.test(group);
+      const isLink = Boolean(inviteType(group));
       const result = await run(() =>
         isLink ? join(group, me) : callAction(action, { group }).catch(withHints(hints)),
       );

@@ -4,6 +4,7 @@
 import { html, render, useState } from "/preact.js";
 import { createAccount, withHints } from "/api.js";
 import { ErrorNote, useAction } from "/components.js";
+import { inviteType } from "/format.js";
 
 function Welcome() {
   const [busy, error, run, clearError] = useAction();
@@ -33,7 +34,7 @@ function Welcome() {
         onKeyDown=${moveToInvite}/></span></label>
       <label>Invite link (optional)
         <span class="row"><input name="link" placeholder="trimaran-join:…" autocomplete="off"
-          onInput=${({ target }) => setDeviceInvite(/trimaran-device:/i.test(target.value))}/></span></label>
+          onInput=${({ target }) => setDeviceInvite(inviteType(target.value) === "device")}/></span></label>
       <label class="row"><input type="checkbox" name="atLogin" defaultChecked/>Start Trimaran when I log in</label>
       <p class="quiet">Without an invite, you create the first group and invite others.
         ${" "}Trimaran runs in the background, and you open it from your applications menu.</p>

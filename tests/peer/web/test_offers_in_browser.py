@@ -69,12 +69,14 @@ async def test_edits_in_a_download_and_stray_files_are_named_and_shared(
     await page.get_by_role("dialog").get_by_text("not shared").wait_for()
     await click(page, "Close")
 
-    # The folder came from the group, so no dialog asks whether to share it.
     await click(unshared, "Sync my changes")
+    await click(page, "Sync both ways")
     await arrives(anas / "Brief.md", "Ben's edit")
     await arrives(anas / "Logo/new.svg", "new")
     for name in ("Notes.txt", "Sketches"):
         await click(unshared.get_by_role("listitem", name=name), "Add it")
+        if name == "Sketches":
+            await click(page.get_by_role("dialog"), "Share files")
         await unshared.get_by_role("listitem", name=name).wait_for(state="detached")
     await unshared.wait_for(state="detached")
     for name in ("Campaign", "Sketches"):
@@ -86,7 +88,7 @@ async def test_edits_in_a_download_and_stray_files_are_named_and_shared(
     await ana.sync.add("boats/Diary", write(home_folder / "diary", ana="ana"))
     await offer.get_by_text("Sync Diary (3 B)").wait_for()
     await click(offer, "Sync to this device")
-    await page.get_by_role("dialog", name="Add everything in this folder to boats?").wait_for()
+    await page.get_by_role("dialog", name="Share 1 file with boats?").get_by_text("monday.txt").wait_for()
     await click(page, "Cancel", "No thanks")
     await offer.wait_for(state="detached")
     assert names(bens / "Diary") == {"monday.txt"}
@@ -125,10 +127,10 @@ async def test_an_offer_neither_creates_an_unsafe_directory_nor_publishes_anothe
         _, target = await page.ask(
             "POST", "/api/do/ui.sync_target", json={"group": "boats", "name": "contract"}
         )
-        assert target["result"] == {
-            "path": str(home_folder / "Documents/contract"),
-            "has_other_files": True,
-        }
+        assert target["result"] == str(home_folder / "Documents/contract")
+        request = {"shared": "boats/contract", "path": target["result"], "mode": "two-way"}
+        _, preview = await page.ask("POST", "/api/do/sync.preview", json=request)
+        assert preview["result"]["files"] == ["notes"]
 
 
 async def test_syncing_a_pruned_download_deletes_nothing(

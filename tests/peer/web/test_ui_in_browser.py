@@ -291,11 +291,11 @@ async def test_consent_covers_only_the_secrets_that_the_dialog_lists(
     await page.get_by_role("menuitem", name="A folder").click()
     await button(page.get_by_role("dialog"), "project").click()
     await button(page, "Add project").click()
-    await page.get_by_text("/.env: ").wait_for()
+    await page.get_by_role("listitem").get_by_text(".env", exact=True).wait_for()
 
     make_file(project, ".netrc", 10)
     await button(page, "Let everyone in boats see them").click()
-    await page.get_by_text("/.netrc: ").wait_for()
+    await page.get_by_role("listitem").get_by_text(".netrc", exact=True).wait_for()
     await button(page, "Exclude").click()
     await page.get_by_label("project is synced").wait_for()
     assert await ana.file_paths("boats/project") == [".env"]
@@ -331,6 +331,7 @@ async def test_share_a_folder_then_search_and_download_parts_of_it(
     await open_in_file_picker()
     await assert_accessible(anas)
     await button(anas, "Add Shoot@1x").click()
+    await button(anas.get_by_role("dialog"), "Share files").click()
     await button(anas, "Exclude").click()
     await anas.get_by_label("Shoot@1x is synced").wait_for()
 
@@ -630,7 +631,7 @@ async def test_working_together_and_downloading_everything_at_the_default_paths(
     await button(dialog, "plans").click()
     await button(dialog, "Start syncing").click()
     await start("Download everything…", "Start syncing")
-    await start("A folder on this device…", "site", "Add site")
+    await start("A folder on this device…", "site", "Add site", "Share files")
     await page.get_by_text("site was added to boats.").wait_for()
     await start("New folder…")
     await page.get_by_label("Name of the new folder").fill("work")

@@ -91,3 +91,38 @@ async def test_a_new_member_is_in_sync_after_three_clicks(browser: Browser, tmp_
     finally:
         for person in (ana, ben):
             person.run("stop")
+
+
+async def test_an_invite_is_found_in_a_pasted_mail(browser: Browser, tmp_path: Path) -> None:
+    ana, ben = (
+        Person(tmp_path / name, variables={"HOME": str(tmp_path / f"{name}.user"), "XDG_CONFIG_HOME": ""})
+        for name in ("ana", "ben")
+    )
+    ana.variables |= own_tracker_port()
+
+    def mail_with_invite(group: str, form: str) -> str:
+        ana.answer("group", "create", group)
+        link = ana.answer("invite", "create", group)["link"]
+        return form.format(link=link, start=link[:9], middle=link[9:-30], end=link[-30:])
+
+    quoted = "On Monday, Ana wrote:\n> Join us here: {start}\n> {middle}\n> {end}\n> \n> Ana"
+    try:
+        anas = await browser.open(ana.answer("ui", "--print")["address"])
+        await start_team(anas, "ana", "crew")
+        page = await browser.open(ben.answer("ui", "--print")["address"])
+        await submit_welcome_page(page, "ben", mail_with_invite("welcomed", quoted))
+        await page.get_by_role("heading", name="welcomed").wait_for()
+
+        forms = {
+            "quoted": quoted,
+            "signed": "{link}\nAna\n-- \nSent from my phone",
+            "told": "Use this: {link}.",
+        }
+        for group, form in forms.items():
+            await page.get_by_role("link", name="New group").click()
+            await page.get_by_label("Link, or name of the group to join").fill(mail_with_invite(group, form))
+            await click(page, "Join")
+            await page.get_by_role("heading", name=group, exact=True).wait_for()
+    finally:
+        for person in (ben, ana):
+            person.run("stop")

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
 from testkit.cli_users import Person
+from testkit.files import write
 from trimaran_cli.cli.main import dispatch
 
 
@@ -107,6 +109,39 @@ def test_sync_add_finds_that_the_group_is_missing_before_it_asks(ana: Person, tm
     (tmp_path / "note").write_text("hello")
     said = ana.on_terminal("sync", "add", "nowhere/notes", str(tmp_path), typed="n\n")
     assert "[y/N]" not in said and "nowhere" in said
+
+
+def test_sync_add_names_every_file_that_it_will_publish(ana: Person, tmp_path: Path) -> None:
+    pages = [f"pages/{number:02}" for number in range(30)]
+    others = (".git/HEAD", ".env", "salaries.csv", "odd\x1b[2Jname")
+    folder = write(tmp_path / "book", {path: path for path in (*pages, *others)})
+    ana.answer("group", "create", "writers")
+    command = (
+        "sync",
+        "add",
+        "writers/book",
+        str(folder),
+        f"--exclude={folder}/salaries.csv",
+        "--exclude=odd*",
+    )
+
+    def named(output: str) -> list[str]:
+        return re.findall(r"^  (\S+)\r$", output.partition("[y/N]")[0], re.MULTILINE)
+
+    for options in ((), ("--quiet",), ("--foreground",), ("--mode=send-only",)):
+        shown = ana.on_terminal(*command, *options, typed="n\n")
+        assert named(shown) == pages and "Publish 30 files to the members of writers?" in shown
+        assert (f"{folder} is a Git working tree" in shown) == ("--mode=send-only" not in options)
+    assert "\x1b[2J" not in ana.on_terminal(*command[:-1], typed="n\n")
+    assert not ana.answer("ls", "writers")
+
+    ana.on_terminal(*command, typed="y\n")
+    assert ana.run("cat", "writers/book/pages/29").stdout == "pages/29"
+    ana.answer("sync", "remove", "writers/book")
+    assert "[y/N]" not in ana.on_terminal(*command[:4], typed="n\n")
+    ana.answer("sync", "remove", "writers/book")
+    write(folder, {"pages/07": "edited", "notes/pay": "added"})
+    assert named(ana.on_terminal(*command[:4], typed="n\n")) == ["notes/pay", "pages/07"]
 
 
 def test_emptying_the_trash_or_the_cache_names_the_last_copies(ana: Person, tmp_path: Path) -> None:

@@ -35,14 +35,14 @@ def team(tmp_path: Path) -> Team:
 
 def test_sync_add_deletes_only_what_it_has_named(team: Team) -> None:
     ana, ben, anas, bens = team
-    for options, typed in ((["--yes"], ""), ([], "y\nn\n"), ([], "y\ny\n")):
+    for options, typed in ((["--yes"], ""), ([], "n\n"), ([], "y\n")):
         ben.answer("sync", "remove", "crew/work")
         for project in "ab":
             shutil.rmtree(bens / project)
         output = ben.on_terminal("sync", "add", "crew/work", str(bens), *options, typed=typed)
         assert ("that the group has: a, b" in output) == bool(typed), output
         wait_until(lambda: read(bens) == read(anas), HANG_SECONDS, "both folders agree")
-        assert (anas / "a/0").exists() == (typed != "y\ny\n")
+        assert (anas / "a/0").exists() == (typed != "y\n")
 
     notice = "ben deleted 120 files from crew/work, in 'a', 'b'."
     wait_until(lambda: notice in " ".join(ana.run("status").stdout.split()), HANG_SECONDS, "the notice")
