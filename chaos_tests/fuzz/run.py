@@ -33,7 +33,7 @@ _NEVER_REJECTED: Final = {
     *(c.AnnouncePeers, c.ClaimTracker, c.FinishOperatorAction, c.RevokeAllInvites),
     *(c.ExpirePeers, c.RemoveKeyPeers, c.ForgetNode, c.PutDiscoverySecret, c.AcknowledgeRevocations, c.Prune),
     *(c.RaiseClusterVersion, c.RenewPeers, c.SetPolicy, c.SweepFiles, c.SweepSwarmEntries),
-    *(c.BeginTimeline, c.RecoverFromRollback, c.ConfirmAccess, c.RepeatRemoval),
+    *(c.BeginTimeline, c.RecoverFromRollback, c.ConfirmAccess, c.RepeatRemoval, c.RepeatWithdrawal),
 }
 
 

@@ -9,9 +9,12 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from cluster.api import types as t
+from peer.home.records import GroupKey
 from peer.manifest import Manifest
 from peer.paths import with_ancestors
 from peer.storage.ignores import IGNORE_FILE
+from peer.storage.withdrawn import WithdrawnContent
+from state_machine.schema.withdrawals import Withdrawal
 from trimaran.chunks import chunk_file
 
 from .disk import walk
@@ -76,6 +79,12 @@ class Contents:
 
     def hash_of(self, entry: Entry) -> bytes:
         return next((file_hash for file_hash, edit in self._by_hash.items() if edit == entry.edit), b"")
+
+    def recorded_in(self, group: GroupKey, withdrawal: Withdrawal) -> set[int]:
+        """Return the edits whose content a withdrawal has recorded."""
+        content = WithdrawnContent(group, [withdrawal])
+        sizes = {int(header): len(data) for header, data in self._by_header.items()}
+        return {edit for file_hash, edit in self._by_hash.items() if content.digests(file_hash, sizes[edit])}
 
     def on_disk(self, folder: Path) -> Tree:
         tree = {}

@@ -14,10 +14,22 @@ from peer.manifest_folder import ManifestFolder
 from peer.paths import conflict_original_path
 from peer.sync.exec_hooks import hook_process
 from peer.sync.publish.sender import VersionSender
+from state_machine.schema.withdrawals import Withdrawal
 from trimaran.reports import SyncFolder, SyncState
 
-from .device import TIMINGS, Device
-from .files import DIRECTORY, Contents, Entry, Tree, describe, differing_paths, edits_in, is_within, overlap
+from .device import GROUP, TIMINGS, Device
+from .files import (
+    DIRECTORY,
+    EMPTY,
+    Contents,
+    Entry,
+    Tree,
+    describe,
+    differing_paths,
+    edits_in,
+    is_within,
+    overlap,
+)
 from .loop import LOOP, patch
 from .oracle import Oracle, is_name_clash
 from .trace import Trace
@@ -40,6 +52,9 @@ class Observer:
         self._trace = trace
         self._versions: dict[int, t.FileView] = {}  # By id, including those that are no longer listed.
         self._withdrawn: set[int] = set()  # Version ids.
+        self._withdrawals: set[int] = set()  # The revisions of the records that a tracker has ever had.
+        self.ever_recorded: set[int] = set()  # The edits in those records.
+        self._blocked: set[int] = set()  # The edits that were ever withdrawn with enforcement.
         self._lost: set[int] = set()  # Version ids.
         self._has_unrelated_share = False  # A lost share was started anew, without its history.
         self._era_of_last_withdrawal = 0
@@ -49,6 +64,7 @@ class Observer:
         # By version id: the trees before and after each version that its author has not recorded yet.
         self._unconfirmed: dict[int, tuple[Tree, Tree]] = {}
         self._lost_unconfirmed: set[int] = set()  # Version ids.
+        self.answer_questions: Callable[[Device], Awaitable[None]] | None = None  # Called during every wait.
         self._healed_at = 0.0  # When the faults ended for all devices.
 
     def install(self) -> None:
@@ -119,17 +135,52 @@ class Observer:
             self._lost_unconfirmed.add(version_id)
             self._oracle.lost_unconfirmed(*self._unconfirmed.pop(version_id))
 
-    def withdrawn(self, version: t.FileView) -> None:
-        self._trace.event("tracker", "withdraws", f"@{version.version}")
-        self._withdrawn.add(version.version_id)
+    def withdrawn(self, version: t.FileView | None, record: Withdrawal | None) -> None:
+        """Note the removal of a version, a purge, or the repetition of either after a restore."""
+        is_repeated = record is None or record.revision in self._withdrawals
         listed = [self._contents.in_version(other) for other in self._tracker.history]
+        self._era_of_last_withdrawal = self._tracker.history[-1].era
+        if version is not None:
+            self._trace.event(
+                "tracker", "withdraws again" if is_repeated else "withdraws", f"@{version.version}"
+            )
+            self._version_removed(version, listed, is_repeated=is_repeated)
+        if record is None:
+            return
+        self._withdrawals.add(record.revision)
+        edits = self._contents.recorded_in(self._tracker.group_key(GROUP), record)
+        self.ever_recorded |= edits
+        if version is None:
+            self._trace.event("tracker", "purges again" if is_repeated else "purges", str(sorted(edits)))
+        if record.is_enforced:
+            # A purge takes content from the earlier versions. The removal of a version takes none from the others.
+            spared = [] if is_repeated else listed[-1:] if version is None else listed
+            if needed := edits.intersection(set().union(*map(edits_in, spared))):
+                self._trace.fail("listed content withdrawn", f"#{min(needed)}")
+            self._blocked |= edits
+        else:
+            edits = edits.difference(*map(edits_in, listed))
+        self._oracle.withdrew_edits(edits)
+        self._oracle.recorded |= edits
+
+    def check_purge(self, path: str, before: list[t.FileView]) -> None:
+        """Check that a purge which has reported no gap has covered every state that these versions had at a path."""
+        listed = [version for version in self._tracker.history if version in before]
+        states = {tree[path].edit for tree in map(self._contents.in_version, listed) if path in tree}
+        later = [version for version in self._tracker.history if version.version_id >= before[-1].version_id]
+        kept = set().union(*(edits_in(self._contents.in_version(version)) for version in later))
+        if missed := states - kept - self._blocked - {DIRECTORY.edit, EMPTY}:
+            self._trace.fail("incomplete purge", f"{path}#{min(missed)}")
+
+    def _version_removed(self, version: t.FileView, listed: list[Tree], *, is_repeated: bool) -> None:
+        self._withdrawn.add(version.version_id)
         tree, head = self._contents.in_version(version), self._tracker.history[-1]
-        lost = [self._versions[version_id] for version_id in self._lost - self._withdrawn]
-        self._oracle.withdrew(tree, listed, list(map(self._contents.in_version, lost)))
-        self._era_of_last_withdrawal = head.era
+        # The user has withdrawn only what the versions of that time lacked, and some of those are lost now.
+        lost = [
+            self._contents.in_version(self._versions[lost_id]) for lost_id in self._lost - self._withdrawn
+        ]
+        self._oracle.withdrew(tree, listed + lost if is_repeated else listed)
         if not head.includes(version):
-            merges = [self._contents.in_version(other) for other in lost if other.includes(version)]
-            self._oracle.withdrew_skipped(tree, merges)
             # Withdrawing a skipped version reverts its changes, in favor of the head and the other skipped versions.
             for other in self._tracker.history:
                 if other is head or not head.includes(other):
@@ -195,7 +246,12 @@ class Observer:
     def _differences(self, device: Device, version: t.FileView) -> list[str]:
         """Return the paths at which a device should have a version's entry, but does not."""
         expected = self._contents.in_version(version)
-        paths = _synced_differences([device], self.read(device), expected)
+        disk = self.read(device)
+        paths = [
+            path
+            for path in _synced_differences([device], disk, expected)
+            if path in disk or expected[path].edit not in self._blocked
+        ]
         if device.mode == "receive-only":  # Such a folder keeps the files that its user has added.
             return [path for path in paths if path in expected or not _is_edited(device, path)]
         return paths
@@ -421,6 +477,8 @@ class Observer:
             await asyncio.sleep(1 + (LOOP.now - started_at) / 5)
             for device in self._devices:
                 await self.check_status(device)
+                if self.answer_questions is not None:
+                    await self.answer_questions(device)
         return obstacle
 
 

@@ -66,10 +66,9 @@ class Oracle:
         self._rivals_of_restores: set[int] = set()
         self._unconfirmed: set[int] = set()  # The edits of the versions that `lost_unconfirmed` has recorded.
         self._in_withdrawn_versions: set[int] = set()
-        self._lost_conflict_copies: set[Placed] = set()
-        self._lost_after_skip: set[int] = set()  # The edits that `withdrew_skipped` has excused.
         self._deployed_writes: dict[Device, dict[str, list[Write]]] = {}  # Of each mirror's last deployment.
-        self.withdrawn: set[int] = set()  # The edits that only withdrawn versions have.
+        self.recorded: set[int] = set()  # The edits whose content is in a record of the present tracker.
+        self.withdrawn: set[int] = set()  # The edits that are purged, or that only withdrawn versions have.
 
     # --- Actions of users ---
 
@@ -159,23 +158,15 @@ class Oracle:
         self._reverted_paths.update(self._own)
         self._rewritten.update(placed for placed, users in self._removed.items() if device.name in users)
 
-    def withdrew(self, tree: Tree, listed: list[Tree], lost: list[Tree]) -> None:
-        """Record the withdrawal of a version, given the trees of the remaining versions and of the lost ones."""
-        # A withdrawal does not extend to another version's conflict copy, even if the trackers have lost that version.
-        for placed in set().union(*(other.items() for other in lost)) - tree.items():
-            if conflict_original_path(placed[0]):
-                self._lost_conflict_copies.add(placed)
+    def withdrew(self, tree: Tree, listed: list[Tree]) -> None:
+        """Record the withdrawal of a version, given the trees of the remaining ones."""
         self._in_withdrawn_versions |= edits_in(tree)
-        for edit in edits_in(tree).difference(*map(edits_in, listed)):
-            self.withdrawn.add(edit)
+        self.withdrew_edits(edits_in(tree).difference(*map(edits_in, listed)))
+
+    def withdrew_edits(self, edits: set[int]) -> None:
+        self.withdrawn |= edits
+        for edit in edits:
             self._live.pop(edit, None)
-
-    def withdrew_skipped(self, tree: Tree, lost_merges: list[Tree]) -> None:
-        """Record the withdrawal of a version that the head lacks, given the trees of the lost versions that include it.
-
-        No listed version has deleted its files, so nothing tells a device to leave them out of such a merge.
-        """
-        self._lost_after_skip |= edits_in(tree) & set().union(*map(edits_in, lost_merges))
 
     def _record_writes(self, seen: set[Write], before: Tree, after: Tree) -> None:
         self._rewritten |= (after.items() - before.items()) & self._existed
@@ -219,8 +210,9 @@ class Oracle:
                 self._fail("corrupt file", where)
             if entry.edit in self._private:
                 self._fail("private file published", where)
-            may_return = (path, entry) in self._lost_conflict_copies or entry.edit in self._lost_after_skip
-            if entry.edit in self.withdrawn and not may_return and len(self._writes_of(entry.edit)) == 1:
+            # Without a record of the content, a device cannot tell a user's rename from a new file.
+            is_recognizable = entry.edit in self.recorded or len(self._writes_of(entry.edit)) == 1
+            if entry.edit in self.withdrawn and is_recognizable:
                 self._fail("withdrawn content returned", where)
             if self._is_false_conflict(path, entry):
                 self._fail("false conflict", where)

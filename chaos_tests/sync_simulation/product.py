@@ -17,6 +17,7 @@ from cluster.client.tracker_pool import TrackerPool
 from cluster.service.periodic_tasks import PeriodicTasks
 from cluster.service.watch.hub import Watcher
 from peer.download.download import Download
+from peer.storage import withdrawn
 from peer.supervision.supervisor import Supervisor
 from peer.sync.status.rollout import Rollout
 from peer.tracker.swarm_listeners import Listener
@@ -63,6 +64,7 @@ def _remove_unrelated_work() -> None:
     patch(PeriodicTasks, add=add_needed_task)
     patch(TrackerPool, _start_discovery=lambda *_: None)
     patch(TimeSlices, run=run_at_once)
+    patch(withdrawn, COSTS=((8, 1), (8, 1)))
     patch(Rollout, start=lambda _: None)
     patch(
         GitIgnoreSpec,

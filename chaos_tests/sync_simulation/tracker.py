@@ -15,9 +15,12 @@ from cluster.consensus import NodeInfo
 from cluster.http.server import make_runner
 from cluster.service.service import Service
 from cluster.service.settings import ServiceSettings
-from state_machine.commands import AcceptRequest, ClaimTracker, RequestJoin
+from peer.home.records import GroupKey
+from state_machine.cluster_version import CLUSTER_VERSION_MAX
+from state_machine.commands import AcceptRequest, ClaimTracker, RaiseClusterVersion, RequestJoin
 from state_machine.machine import StateMachine
 from state_machine.recovery import begin_new_cluster
+from state_machine.schema.withdrawals import Withdrawal
 from testkit.trackers import memory_consensus
 from testkit.trackers.memory_consensus import MemoryCluster
 from trimaran.wall_clock import unix_ms
@@ -40,10 +43,12 @@ class Tracker:
         self._claim: ClaimTracker | None = None
         # These are called when the change is committed, before any device hears of it.
         self.on_published: Callable[[t.FileView], None] = lambda _: None
-        self.on_withdrawn: Callable[[t.FileView], None] = lambda _: None
+        # This gets the version that has left the history, and the record that is new in the state. One may be None.
+        self.on_withdrawn: Callable[[t.FileView | None, Withdrawal | None], None] = lambda *_: None
 
     async def start(self, directory: Path, machine: StateMachine) -> None:
         self.process, self._machine = Process("tracker", ADDRESS), machine
+        self._recorded = set(self._withdrawals())
         self.consensus = MemoryCluster().add("n1", machine)
         # Clients discover the node under the address that its status advertises.
         patch(memory_consensus, NodeInfo=lambda node_id, *_: NodeInfo(node_id, "", URL, ""))
@@ -70,6 +75,7 @@ class Tracker:
         self._machine.subscribe(on_change, service.on_snapshot_restored)
         await self.consensus.start()
         await service.start()
+        await service.write_idempotent(RaiseClusterVersion(CLUSTER_VERSION_MAX))
         runner = make_runner(service)
         await runner.setup()
         while not service.keys.ready:
@@ -86,7 +92,20 @@ class Tracker:
         elif event_type == "version.removed":
             version = next(listed for listed in self.history if listed.version_id == value["version_id"])
             self.history.remove(version)
-            self.on_withdrawn(version)
+            self.on_withdrawn(version, self._new_withdrawal())
+        elif event_type == "file.changed" and (withdrawal := self._new_withdrawal()):
+            self.on_withdrawn(None, withdrawal)
+
+    def group_key(self, group: str) -> GroupKey:
+        return GroupKey(group, self._machine.state.groups[group].group_id)
+
+    def _withdrawals(self) -> dict[str, Withdrawal]:
+        return {key: row for _, rows in self._machine.state.withdrawals.items() for key, row in rows.items()}
+
+    def _new_withdrawal(self) -> Withdrawal | None:
+        new = [row for key, row in self._withdrawals().items() if key not in self._recorded]
+        self._recorded = set(self._withdrawals())
+        return next(iter(new), None)
 
     async def admit(self, group: str, user: str, admin: str) -> None:
         """Commit a user's request to join and its acceptance, as if they came from devices outside the simulation."""

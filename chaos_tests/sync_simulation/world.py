@@ -18,7 +18,7 @@ from trimaran.tasks import wait_for_event
 from .consent_oracle import ConsentOracle
 from .device import GROUP, SHARE, USERS, Device
 from .episodes import Episodes
-from .files import Contents
+from .files import DIRECTORY, Contents
 from .lives import Life
 from .loop import LOOP, patch
 from .network import NETWORK
@@ -69,6 +69,8 @@ class World:
         self._observer = Observer(tracker, self._devices, contents, self._oracle, trace)
         self._has_published = {name: asyncio.Event() for name in USERS}
         self._withdrawn_in_snapshot: set[int] = set()
+        self._recorded_in_snapshot: set[int] = set()
+        self._observer.answer_questions = self._delete_withdrawn_files
 
     async def run(self, seed: int, events: int) -> None:
         """Play random events after `set_up`, and check the outcome. Violations are reported to the trace."""
@@ -103,6 +105,8 @@ class World:
         # Each run has only some kinds of fault, which finds more bugs than an even mix ("swarm testing").
         weights = {fault: weight for fault, weight in faults.items() if self._random.random() < 0.5}
         weights |= {self._edit: 10, self._work: 2, self._recover: 2, self._save_snapshot: 1}
+        if random.Random(f"purge run {seed}").random() < 0.25:
+            weights[self._purge] = 4
         stalls = Stalls(seed, self._tracker, self._users, self._trace)
         for event in self._random.choices(list(weights), list(weights.values()), k=events):
             await event(self._random.choice(self._devices + self._writers))
@@ -228,6 +232,36 @@ class World:
     async def _withdraw(self, device: Device) -> None:
         await self._run_on_earlier_version(device, "rm")
 
+    async def _purge(self, device: Device) -> None:
+        """Purge a file that one of the latest versions has."""
+        history = self._tracker.history
+        trees = map(self._contents.in_version, history[-3:])
+        paths = sorted({path for tree in trees for path, entry in tree.items() if entry != DIRECTORY})
+        if device.is_online and paths:
+            path, before = self._random.choice(paths), list(history)
+            self._trace.note(device.name, "runs purge", path)
+            try:
+                result = await device.call("client.purge", shared=f"{SHARE}/{path}")
+            except TrimaranError as error:
+                self._trace.note(device.name, "  purge fails:", error.message)
+            else:
+                if not result.unread_versions:
+                    self._observer.check_purge(path, before)
+
+    async def _delete_withdrawn_files(self, device: Device) -> None:
+        """Delete the files with withdrawn content that a device asks its user about."""
+        status = await device.status() if self._observer.ever_recorded else None
+        asked = {
+            path
+            for question in (status.questions if status else ())
+            if question.kind == "secrets"
+            for path in question.paths
+        }
+        for path, entry in self._contents.on_disk(device.folder).items() if asked else ():
+            if f"{device.folder}/{path}" in asked and entry.edit in self._observer.ever_recorded:
+                self._trace.event(device.name, "is asked about withdrawn content", path)
+                self._users.delete(device, path)
+
     async def _run_on_earlier_version(self, device: Device, command: str, among: int = 3) -> None:
         """Run a command on one of the `among` versions before the head."""
         if device.is_online and (earlier := self._tracker.history[-1 - among : -1]):
@@ -347,6 +381,7 @@ class World:
         self._trace.note("tracker", "saves a snapshot")
         self._tracker.save_snapshot()
         self._withdrawn_in_snapshot = set(self._oracle.withdrawn)
+        self._recorded_in_snapshot = set(self._oracle.recorded)
 
     async def _restore(self, _: Device) -> None:
         self._trace.event("tracker", "is restored")
@@ -390,7 +425,8 @@ class World:
         await self._tracker.restart(self._root / f"tracker-{LOOP.now}")
 
     async def _go_back(self, start_from_snapshot: Callable[[Path], Awaitable[None]]) -> None:
-        # As the backup guide says, a restore also undoes the withdrawals since the snapshot.
+        # The withdrawals since the snapshot are undone until a device that has seen them connects.
         self._oracle.withdrawn &= self._withdrawn_in_snapshot
+        self._oracle.recorded &= self._recorded_in_snapshot
         await start_from_snapshot(self._root / f"tracker-{LOOP.now}")
         self._observer.tracker_restored()

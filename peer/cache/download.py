@@ -185,6 +185,7 @@ class CacheDownload:
         patience_seconds: float,
     ) -> None:
         manifest = await self._downloads.fetch_manifest(self._version, patience_seconds)
+        withdrawn = await self._offers.withdrawn_content(self._group, self._version.share_id)
         if cached is None:
             cached = self._same_content = await finish_in_thread(find_same_content, manifest, sources)
         if cached is not None:
@@ -197,7 +198,11 @@ class CacheDownload:
             for source in sources[-SOURCES_MAX:]:
                 with suppress(OSError):  # The source may have been evicted.
                     import_chunk_lists(self._store, source)
-                reusable |= locate_files(source)
+                reusable |= {
+                    file_hash: places
+                    for file_hash, places in locate_files(source).items()
+                    if not withdrawn.blocks(file_hash, places[0].size_bytes, since=source.record.version_id)
+                }
             clone_into_staging(self._staging, builder.missing.values(), reusable)
             return reusable
 

@@ -66,6 +66,7 @@ class _GroupFiles:
     """The `ObjectSource` for the served versions of one group. It is replaced when they change."""
 
     versions: tuple[_ServedVersion, ...]
+    store: Store
     loop: asyncio.AbstractEventLoop
 
     def locate(
@@ -76,8 +77,13 @@ class _GroupFiles:
                 if (file := version.files.get(file_hash)) is None:
                     continue
                 path, size_bytes = file
+                record = version.stored.record
+                if self.store.withdrawn_from(*_share_of(record)).blocks(
+                    file_hash, size_bytes, since=record.version_id
+                ):
+                    continue
                 status = FileStatus.CHANGED if path in version.suspects else FileStatus.UNCHANGED
-                yield file_hash, ContentLocation(None, path, status, size_bytes)
+                yield file_hash, ContentLocation(None, path, status, size_bytes, share_id=record.share_id)
                 if status is FileStatus.UNCHANGED and not for_reading:
                     break
 
@@ -269,7 +275,9 @@ class ServedVersions:
     def _update_store(self, group: GroupKey) -> None:
         versions = [served for served in self._served.values() if _share_of(served.stored.record)[0] == group]
         if versions:
-            self._store.cached_versions[group] = _GroupFiles(tuple(versions), asyncio.get_running_loop())
+            self._store.cached_versions[group] = _GroupFiles(
+                tuple(versions), self._store, asyncio.get_running_loop()
+            )
         else:
             self._store.cached_versions.pop(group, None)
 

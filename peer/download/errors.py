@@ -105,6 +105,16 @@ def version_gone(group: str, name: str) -> TrimaranError:
     )
 
 
+class BlockedFileError(NotFoundError):
+    """A version is listed, but the content of one of its files was withdrawn."""
+
+    def __init__(self, version: t.FileView | Entry, path: str) -> None:
+        shared = f"{share_label(version)}@{version.version}/{path}".removesuffix("/")
+        super().__init__(
+            f"{shared} can no longer be read, because its content was withdrawn.", code="withdrawn"
+        )
+
+
 def reading_stopped() -> TrimaranError:
     return UnfinishedError("The daemon stopped during the read.", code="unfinished", hint="Read it again.")
 

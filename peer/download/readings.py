@@ -117,7 +117,15 @@ class Readings:
             self._check_access(key[0])
             if (number := reading.manifest.number_of(entry.path)) is None:
                 raise errors.no_such_file(entry)
-            if start < (end := min(end, reading.manifest.files[number].size_bytes)):
+            file, withdrawn = (
+                reading.manifest.files[number],
+                self._store.withdrawn_from(key[0], entry.file_id),
+            )
+            if withdrawn.is_enforced and await asyncio.to_thread(
+                withdrawn.blocks, file.file_hash, file.size_bytes
+            ):
+                raise errors.BlockedFileError(entry, entry.path)
+            if start < (end := min(end, file.size_bytes)):
                 chunks = await self._chunks(key, reading, number, self._name_of(key, entry) or reading.name)
                 async with aclosing(
                     reading.read(number, chunks, start, end, reads_whole_range=reads_whole_range)
@@ -169,6 +177,7 @@ class Readings:
             self._agent.timings.give_up_seconds,
         )
         manifest = await self._fetcher.manifest(request)
+        await self._offers.withdrawn_content(group, share_id)
         self._check_access(group)
         cached = self._cached.setdefault(key, _CachedVersion())
         cached.names[share_id] = name

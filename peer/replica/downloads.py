@@ -345,7 +345,7 @@ class ReplicaDownloads:
             job.download.is_eager = True
             store = partial(inventory.on_disk, self._move_staged, job, share)
             started_at = time.monotonic()
-            while missing := await asyncio.to_thread(share.missing_files, manifest):
+            while missing := await asyncio.to_thread(inventory.objects.missing_files, share, manifest):
                 sizes = await asyncio.to_thread(_sizes_by_hash, manifest, missing.values())
                 if job.is_express:
                     sizes = {key: size for key, size in sizes.items() if size < EXPRESS_FILE_BYTES}

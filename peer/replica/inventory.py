@@ -163,9 +163,11 @@ class Inventory:
                 is_settled = not has_withdrawal_since(head, share.record.withdrawn_revision)
                 if is_settled or (self.is_reconciling and not for_reading):
                     path = share.directory.object_path(file_hash)
-                    location = ContentLocation(None, path, FileStatus.UNCHANGED, signature.size_bytes)
+                    location = ContentLocation(
+                        None, path, FileStatus.UNCHANGED, signature.size_bytes, share_id=share.id
+                    )
                     if file_hash in share.record.damaged:  # It may have been truncated.
-                        location = ContentLocation(None, path, FileStatus.CHANGED, None)
+                        location = ContentLocation(None, path, FileStatus.CHANGED, None, share_id=share.id)
                     yield file_hash, location
 
     def keeps(self, file_hash: bytes) -> bool:
@@ -257,6 +259,9 @@ class Inventory:
         Versions that the trackers do not list are either marked as orphaned or retired.
         """
         record, head = share.record, assignment.versions[-1]
+        if record.withdrawn_revision != head.withdrawn_revision:
+            self._agent.views.apply(self.group, head)
+            await self._offers.withdrawals.wait(self.group, [share.id])
         record_before = msgspec.json.encode(record)
         record.name, record.is_orphaned, record.removed_at = assignment.name, False, None
         if assignment.first is not None:  # Restored trackers may have lost the release.
@@ -283,7 +288,10 @@ class Inventory:
         has_withdrawal = has_withdrawal_since(head, record.withdrawn_revision)
         if ended:
             await self._end_versions(share, ended)
-        record.withdrawn_revision = head.withdrawn_revision
+        if has_withdrawal and self.objects.withdrawn_from(share).is_enforced:
+            await self._erase_blocked_objects(share)
+        if self._offers.withdrawals.has_loaded(self.group, head):
+            record.withdrawn_revision = head.withdrawn_revision
         if msgspec.json.encode(record) != record_before:
             await self.on_disk(share.save)
         await self._update_plain_files(share)
@@ -313,6 +321,13 @@ class Inventory:
             share.directory.delete_manifests({version.manifest_id for version in ended} - needed)
 
         await self.on_disk(delete_manifests)
+
+    async def _erase_blocked_objects(self, share: StoredShare) -> None:
+        """Delete the objects that listed versions have lost to a withdrawal, and find out which versions are whole."""
+        blocked = await self.on_disk(self.objects.blocked_objects, share)
+        if blocked:
+            await self._hide(share)  # A plain file is a hard link, which would keep the content.
+        await self.on_disk(self.objects.erase, share, blocked)
 
     async def _offer(self, share: StoredShare, history: Sequence[t.FileView]) -> None:
         """Offer the stored versions that are not offered yet, as after a revert or adopting a directory."""
@@ -362,7 +377,7 @@ class Inventory:
 
         def show() -> None:
             # Without a name, which `_hide` may have cleared meanwhile, the paths would be outside the share.
-            if record.plain.name and not share.missing_files(manifest):
+            if record.plain.name and not self.objects.missing_files(share, manifest):
                 record.plain.manifest_id = ""
                 record.plain = plain_files.materialize(
                     self.objects, share, manifest, max(self._clocks()), self._has_space

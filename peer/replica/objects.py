@@ -24,6 +24,7 @@ from peer.storage.staged_files import entries_by_hash
 from peer.storage.store import NO_RESOURCES, Store
 from peer.storage.threads import OnRead
 from peer.storage.trash import Origin, Trash, location
+from peer.storage.withdrawn import WithdrawnContent
 from trimaran.chunks import SMALL_BYTES_MAX, chunk_file
 from trimaran.formatting import format_names
 from trimaran.system.durable_files import drop_cache, sync_folder
@@ -60,14 +61,6 @@ class StoredShare:
             return False
         return signature.size_bytes == size_bytes
 
-    def missing_files(self, manifest: Manifest) -> dict[bytes, int]:
-        """Return the files of a manifest that have no intact object, as file numbers by hash."""
-        return {
-            entry.file_hash: number
-            for number, entry in enumerate(manifest.files)
-            if not self.has(entry.file_hash, entry.size_bytes)
-        }
-
     def scan(self) -> dict[bytes, Signature]:
         """Return the signatures of the objects that are on disk now. Blocks. Raises OSError."""
         self.directory.create()
@@ -86,7 +79,7 @@ class StoredShare:
 class ObjectStore:
     """Adds, verifies and removes objects. All methods block, and raise OSError.
 
-    Any thread may read `holders`, and call `manifest` and `is_intact`. The caller must serialize the other
+    Any thread may read `holders`, and call `manifest`, `missing_files` and `is_intact`. The caller must serialize the other
     methods.
     """
 
@@ -157,12 +150,41 @@ class ObjectStore:
         """Return a manifest from the home's cache or from the replica, or None if neither has it intact."""
         return self._store.manifest(manifest_id) or share.directory.load_manifest(manifest_id)
 
+    def withdrawn_from(self, share: StoredShare) -> WithdrawnContent:
+        return self._store.withdrawn_from(self._group, share.id)
+
+    def missing_files(self, share: StoredShare, manifest: Manifest) -> dict[bytes, int]:
+        """Return the files of a manifest that have no intact object and are not blocked, as file numbers by hash."""
+        blocked = self.withdrawn_from(share).blocked_hashes(manifest)
+        return {
+            entry.file_hash: number
+            for number, entry in enumerate(manifest.files)
+            if not (share.has(entry.file_hash, entry.size_bytes) or entry.file_hash in blocked)
+        }
+
+    def blocked_objects(self, share: StoredShare) -> list[bytes]:
+        """Return the objects that were withdrawn with enforcement since the share's record was last brought up to date."""
+        withdrawn, since = self.withdrawn_from(share), share.record.withdrawn_revision
+        return [
+            file_hash
+            for file_hash, signature in (share.objects.items() if withdrawn.is_enforced else ())
+            if withdrawn.blocks(file_hash, signature.size_bytes, since=since)
+        ]
+
+    def erase(self, share: StoredShare, file_hashes: Iterable[bytes]) -> None:
+        """Permanently delete objects that no plain file links to. The caller saves the record."""
+        for file_hash in share.objects.keys() & file_hashes:
+            Path(share.directory.object_path(file_hash)).unlink(missing_ok=True)
+            self.drop(share, file_hash)
+        sync_folder(share.directory.objects)
+        self.update_completeness(share)
+
     def update_completeness(self, share: StoredShare, manifest_id: str = "") -> None:
         """Update `is_whole` of the versions with this manifest, or of all versions."""
         for version in share.record.versions:
             if manifest_id in ("", version.manifest_id):
                 manifest = self.manifest(share, version.manifest_id)
-                version.is_whole = manifest is not None and not share.missing_files(manifest)
+                version.is_whole = manifest is not None and not self.missing_files(share, manifest)
                 version.was_whole |= version.is_whole
 
     def add(self, share: StoredShare, sources: Mapping[bytes, Path]) -> None:
@@ -181,7 +203,7 @@ class ObjectStore:
 
     def recover_from_trash(self, share: StoredShare, manifest: Manifest) -> None:
         """Recover the missing files of a version that earlier versions of the share left in the trash."""
-        missing = share.missing_files(manifest)
+        missing = self.missing_files(share, manifest)
         rows = {}
         for row in self._store.index.trash(self.folder.as_posix()):
             if row.share_id == share.id and row.content in missing:

@@ -46,7 +46,10 @@ def materialize(
     """
     name = share.record.plain.name
     unsafe = {f"{name}/{path}" for path in iter_unsafe_paths("", manifest.paths())}
-    tree = target_entries(manifest, name)
+    blocked = objects.withdrawn_from(share).blocked_hashes(manifest)
+    tree = {
+        path: entry for path, entry in target_entries(manifest, name).items() if entry.content not in blocked
+    }
     size_bytes = _overhead_of(tree)
     growth_bytes = size_bytes - share.record.plain.size_bytes
     if growth_bytes > 0 and not has_space(growth_bytes):

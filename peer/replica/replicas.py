@@ -256,7 +256,7 @@ class Replicas:
     async def publish_orphans(self, group: str, name: str) -> t.FileView:
         """Publish the complete orphaned versions of a share again, oldest first, and return the last one.
 
-        Incomplete versions are skipped. Raises `ConflictError` if the share is listed as deleted or another
+        Incomplete and withdrawn versions are skipped, and so are those with a blocked file. Raises `ConflictError` if the share is listed as deleted or another
         share has its name, and `IntegrityError` if no version is complete.
         """
         share, label = self._find_orphan(group, name), f"{group}/{name}"
@@ -277,9 +277,13 @@ class Replicas:
                     code="conflict",
                     hint=f"First restore the versions that they know: {command_line('restore', label)}",
                 )
+            withdrawn = await self._offers.withdrawals.current(inventory.group, share.id)
+            removed_ids = {withdrawal.version_id for withdrawal in withdrawn.withdrawals}
             for version in share.record.orphaned_versions():
                 manifest = await asyncio.to_thread(inventory.objects.manifest, share, version.manifest_id)
-                if manifest is None or not version.is_whole:
+                if manifest is None or not version.is_whole or version.version_id in removed_ids:
+                    continue
+                if await asyncio.to_thread(withdrawn.blocked_hashes, manifest):
                     continue
                 published = head = await publish_manifest(
                     self._agent,

@@ -54,6 +54,7 @@ from peer.rpc.shares import (  # noqa: F401
     sync_offers,
     sync_wait,
     versions,
+    withdrawals,
 )
 from peer.rpc.suggestions import add_suggestion
 from trimaran.errors import usage_error

@@ -21,16 +21,24 @@ EMPTY_RETENTION_SECONDS: Final = 86_400.0
 
 def hashes_only_in(store: Store, manifest_ids: Sequence[str], other_ids: Sequence[str]) -> set[bytes]:
     """Return the file hashes that are in these manifests, but in none of the others. Blocks."""
-
-    def pages_of(ids: Iterable[str]) -> Iterator[Page]:
-        return (page for manifest in map(store.manifest, ids) if manifest for page in manifest.pages)
-
     if not manifest_ids:
         return set()
-    others = {page.hash: page.fingerprints for page in pages_of(other_ids)}
-    pages = (page for page in pages_of(manifest_ids) if page.hash not in others)
-    found = {hash(entry.file_hash): entry.file_hash for page in pages for entry in page.entries.files}
-    return {found[fingerprint] for fingerprint in set(found).difference(*others.values())}
+    others = {page.hash for page in _pages_of(store, other_ids)}
+    pages = (page for page in _pages_of(store, manifest_ids) if page.hash not in others)
+    return hashes_missing_from(
+        store, {entry.file_hash for page in pages for entry in page.entries.files}, other_ids
+    )
+
+
+def hashes_missing_from(store: Store, file_hashes: set[bytes], manifest_ids: Sequence[str]) -> set[bytes]:
+    """Return those of the file hashes that none of these manifests has, as far as they are saved. Blocks."""
+    found = {hash(file_hash): file_hash for file_hash in file_hashes}
+    pages = {page.hash: page.fingerprints for page in _pages_of(store, manifest_ids if found else ())}
+    return {found[fingerprint] for fingerprint in set(found).difference(*pages.values())}
+
+
+def _pages_of(store: Store, manifest_ids: Iterable[str]) -> Iterator[Page]:
+    return (page for manifest in map(store.manifest, manifest_ids) if manifest for page in manifest.pages)
 
 
 def next_state(

@@ -6,7 +6,8 @@ the announcements agree with the result.
 
 When an offered version leaves its share's history, serving stops at once. In the background, the files that only
 this version had are marked `WITHDRAWN` in the index, so that they are neither served nor reused for another
-version. A member who publishes the same manifest again therefore gets nothing back.
+version. A member who publishes the same manifest again therefore gets nothing back. The same happens to the
+blocked files of a version that stays listed; see `Withdrawals`.
 
 No other module adds or removes a swarm.
 """
@@ -35,8 +36,10 @@ from peer.sharing.offer_table import (
     load_offered,
     save_offered,
 )
+from peer.sharing.withdrawals import Withdrawals
 from peer.storage.index import ContentScope
 from peer.storage.store import Store
+from peer.storage.withdrawn import WithdrawnContent
 from peer.supervision.supervisor import Supervisor
 from peer.swarm.authorization import Authorizer
 from peer.swarm.connections import SwarmConnections
@@ -89,9 +92,12 @@ class Offers:
         self._has_unmeasured = asyncio.Event()
         self._writes: dict[asyncio.Task[None], GroupKey] = {}  # The pending tasks of `_write_later`.
         self._views.subscribe(self._view_changed)
+        self.withdrawals = Withdrawals(self._agent, self._store, self._tasks)
+        self.withdrawals.listeners.append(self._mark_blocked_files)
 
     async def load(self) -> None:
         """Offer what was offered when the daemon last ran. Call this before the tracker agent starts."""
+        await self.withdrawals.start()
         for offer in await asyncio.to_thread(load_offered, self._store.database, self._agent.records_owner):
             self._add(offer)
         for key in list(self._by_swarm):
@@ -150,6 +156,13 @@ class Offers:
         self._agent.join_group(group.name)
         await self._authorizer.wait_until_unblocked(group.name)
         await self._wait_for_writes(group)
+
+    async def withdrawn_content(self, group: GroupKey, share_id: int) -> WithdrawnContent:
+        """Return what is withdrawn from a share, or during an outage what is known of that."""
+        await self.wait_for_withdrawals(group)
+        self._views.track(group, share_id)  # Later withdrawals are then loaded too.
+        await self.withdrawals.wait(group, [share_id])
+        return self._store.withdrawn_from(group, share_id)
 
     async def flush(self) -> None:
         """Wait until the trackers know what this peer offers, unless no tracker responds.
@@ -330,6 +343,7 @@ class Offers:
 
         async def wait() -> None:
             await self._views.wait_for_histories(group)
+            await self.withdrawals.wait(group)
             await self._wait_for_writes(group)
 
         self._authorizer.block_until(group.name, done)
@@ -424,6 +438,24 @@ class Offers:
         task = self._write_later(group, share_id, write)
         if saved:  # `refresh` has skipped these rows if they were removed or orphaned until now.
             task.add_done_callback(lambda _: self._measure_later(group, [share_id]))
+
+    async def _mark_blocked_files(self, group: GroupKey, share_id: int, since: int) -> None:
+        """Mark the local copies of a share's blocked files as `WITHDRAWN`, which also releases their snapshots."""
+        store, withdrawn = self._store, self._store.withdrawn_from(group, share_id)
+        manifest_ids = [offer.manifest_id for offer in self._of_share(group, share_id)]
+
+        def write() -> None:
+            manifests = filter(None, map(store.manifest, manifest_ids))
+            if blocked := set[bytes]().union(
+                *(withdrawn.blocked_hashes(one, since=since) for one in manifests)
+            ):
+                with store.database.transaction():
+                    store.index.set_scope(group, share_id, blocked, ContentScope.WITHDRAWN)
+                    store.index.release_withdrawn(group, share_id)
+
+        if withdrawn.is_enforced:
+            await asyncio.wait([self._write_later(group, share_id, write)])
+            self._measure_later(group, [share_id])
 
     # --- rows -----------------------------------------------------------------------------------
 
@@ -543,7 +575,11 @@ class Offers:
 
         def look_up() -> tuple[PieceSet, bool]:
             manifest = store.manifest(offer.manifest_id)
-            return (0, False) if manifest is None else store.available_pieces(offer.group, manifest)
+            return (
+                (0, False)
+                if manifest is None
+                else store.available_pieces(offer.group, manifest, offer.share_id)
+            )
 
         async with self._lock(("measure", offer.swarm_key)):
             if has_all_files or any(map(self._is_replicated, [offer, *self._listed(offer.swarm_key)])):

@@ -6,6 +6,7 @@ from msgspec import Meta
 from msgspec.structs import force_setattr
 
 from state_machine import limits
+from state_machine.cluster_version import CLUSTER_VERSION_1_3
 from state_machine.schema.fields import (
     FILE_EDITORS,
     KIND,
@@ -21,6 +22,7 @@ from state_machine.schema.lineage import Lineage, Stamp
 from state_machine.schema.operations import Done, Operation, Route
 from state_machine.schema.timestamps import Milliseconds
 from state_machine.schema.views import FileResponse
+from state_machine.schema.withdrawals import Digests, Withdrawal
 
 from .base import Command
 
@@ -103,7 +105,7 @@ class RevertFile(Command, Operation[FileResponse], tag="file.revert"):
 
 @Route("DELETE", "/v1/groups/{group}/files/{name}/versions/{version}")
 class RemoveVersion(Command, Operation[Done], tag="version.remove"):
-    """Remove an earlier version. Its author, the file's owner and admins may do this."""
+    """Remove an earlier version without recording its content. Its author, the file's owner and admins may do this."""
 
     group: str
     name: str
@@ -111,6 +113,53 @@ class RemoveVersion(Command, Operation[Done], tag="version.remove"):
     actor: str = ""
     at_ms: Milliseconds = 0
     token_expiry_ms: Milliseconds = 0
+
+
+@Route("POST", "/v1/groups/{group}/files/{name}/withdrawals", body_bytes_max=1 << 20)
+class WithdrawContent(Command, Operation[Done], tag="content.withdraw"):
+    """Record content that devices must not publish in a file again, and optionally remove the version that had it.
+
+    `head_id` must be the `version_id` of the current version, so that no version with that content has appeared since
+    the caller looked. A nonzero `version` is removed, which its author, the file's owner and admins may do. Without it,
+    the caller must be an editor. Only the file's owner and admins may set `is_enforced`.
+    """
+
+    min_cluster_version = CLUSTER_VERSION_1_3
+
+    group: str
+    name: str
+    head_id: Annotated[int, InRequest(Number)]
+    digests: Annotated[bytes, InRequest(Digests)] = b""
+    version: Annotated[int, InRequest(Number)] = 0
+    is_enforced: bool = False
+    actor: str = ""
+    at_ms: Milliseconds = 0
+    token_expiry_ms: Milliseconds = 0
+
+
+@Route("POST", "/v1/groups/{group}/files/{name}/readmissions", allows_keys=True, body_bytes_max=1 << 20)
+class ReadmitContent(Command, Operation[Done], tag="content.readmit"):
+    """Let withdrawn content be published in a file again. Its editors may do this. Unknown digests are ignored."""
+
+    min_cluster_version = CLUSTER_VERSION_1_3
+
+    group: str
+    name: str
+    digests: Annotated[bytes, InRequest(Digests)]
+    actor: str = ""
+    at_ms: Milliseconds = 0
+
+
+class RepeatWithdrawal(Command, tag="content.repeat_withdrawal"):
+    """Repeat a withdrawal that a restore or a rollback has undone. The proposer has verified a device's proof of it."""
+
+    min_cluster_version = CLUSTER_VERSION_1_3
+
+    group: str
+    name: str
+    withdrawal: Withdrawal
+    at_ms: Milliseconds
+    token_expiry_ms: Milliseconds
 
 
 @Route("POST", "/v1/groups/{group}/files/{name}/rename")

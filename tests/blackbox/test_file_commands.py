@@ -75,6 +75,17 @@ def test_restore_and_purge(ana: Person, tmp_path: Path) -> None:
     assert error_code(ana, "rm", "crew/plan", "--purge", "--yes") == "not-found"
 
 
+def test_purge_one_file(ana: Person, tmp_path: Path) -> None:
+    (folder := tmp_path / "site").mkdir()
+    for name, text in (("passwords", "hunter2"), ("page", "first"), ("page", "second")):
+        (folder / name).write_text(text)
+        ana.answer("share", str(folder), "--replace")
+    assert ana.answer("rm", "crew/site/passwords", "--purge", "--yes")["files"] == 1
+    assert ana.run("cat", "crew/site@2/page").stdout == "first"
+    assert error_code(ana, "get", "crew/site@2/passwords", "-o", str(tmp_path / "out")) == "withdrawn"
+    assert error_code(ana, "rm", "crew/site@2/page", "--purge", "--yes") == "usage"
+
+
 def test_a_skipped_secret_names_the_options_and_no_skipped_share(ana: Person, tmp_path: Path) -> None:
     (folder := tmp_path / "folder").mkdir()
     (folder / "poster").write_text("first")

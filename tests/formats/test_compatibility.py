@@ -10,7 +10,12 @@ from golden_files import GOLDEN_DIRECTORY, RELEASED_DIRECTORIES
 
 # Names that have changed in the source, but are not part of any format: classes, and the fields of arrays. Each key
 # is a text in the files of a release, and the value replaces it before the comparison.
-RENAMED: dict[str, str] = {"links._Saved": "SavedLinks"}
+RENAMED: dict[str, str] = {
+    "links._Saved": "SavedLinks",
+    # `Withdrawal` is a subclass of `Done`.
+    "client.rm result: Done": "client.rm result: Withdrawal",
+    "client.purge result: Done": "client.purge result: Withdrawal",
+}
 # Limits of requests that trackers have raised, and that this release's clients still keep to. The comparison does not
 # accept that by itself, because a longer list in the log or in a frame would be rejected by an earlier release.
 RAISED_IN_REQUESTS: dict[str, str] = {

@@ -25,6 +25,16 @@ class Done(FrozenStruct):
     revision: int | None
 
 
+class Withdrawal(Done):
+    """The result of `rm` and `purge`. The other fields are set only if a version or a path was withdrawn."""
+
+    files: int = 0  # How many distinct contents are now recorded as withdrawn.
+    unread_versions: list[
+        int
+    ] = []  # No reachable device has their lists of files, so they were not searched.
+    warnings: list[str] = []  # What can still be read, or may be shared again.
+
+
 class InvitesRevoked(Done):
     invites_revoked: int
 

@@ -1,4 +1,4 @@
-"""HTTP handlers that list and show the files of a group and their versions.
+"""HTTP handlers that list and show the files of a group, their versions and their withdrawals.
 
 Before a read handler runs, the dispatcher has made the local state as fresh as the request requires, and has
 checked the role that the route declares.
@@ -11,12 +11,15 @@ from msgspec.structs import replace
 from cluster.api import types as t
 from cluster.http.handlers import handler
 from cluster.http.pagination import SCANNED_PER_ROW, paginate
+from cluster.service import withdrawal_proofs
 from cluster.service.replica_counts import in_slices
 from cluster.service.request import Request
 from cluster.service.service import Service
 from state_machine import queries
+from state_machine.commands import RepeatWithdrawal
 from state_machine.errors import Error, RuleError
 from state_machine.rules.content.files import file_view, find_file, find_version
+from state_machine.rules.content.withdrawals import lost_parts, withdrawals_of
 
 
 @handler
@@ -74,7 +77,42 @@ async def list_versions(service: Service, request: Request, args: t.ListVersions
     )
 
 
-def _current_name(service: Service, request: Request, args: t.ListVersions) -> str:
+@handler
+async def list_withdrawals(
+    service: Service, request: Request, args: t.ListWithdrawals
+) -> t.WithdrawalsResponse:
+    state, group, key = service.state, args.group, service.authority.position_key
+    name = _current_name(service, request, args) if args.file_id else args.name
+    service.row_rate.take(request, len(state.withdrawals.rows(group)) // SCANNED_PER_ROW)
+    withdrawals, cursor = paginate(
+        service,
+        request,
+        withdrawals_of(state, group, find_file(state, group, name).first_revision),
+        key=lambda row: (row.revision, ""),
+        view=lambda row: withdrawal_proofs.sign(key, queries.group_id(state, group), name, row),
+    )
+    return t.WithdrawalsResponse(withdrawals=withdrawals, next=cursor)
+
+
+@handler
+async def prove_withdrawal(service: Service, request: Request, args: t.ProveWithdrawal) -> t.Done:
+    await service.barrier()
+    state, group, proof = service.state, args.group, args.proof
+    # Only the name connects a lost file with the one that a device has created in its place.
+    is_same_file = proof.name == args.name or (
+        find_file(state, group, args.name).first_revision == proof.withdrawal.file_id
+    )
+    key, group_id = service.authority.position_key, queries.group_id(state, group)
+    is_valid = is_same_file and withdrawal_proofs.is_genuine(key, group_id, proof)
+    if is_valid and any(lost_parts(state, group, args.name, proof.withdrawal)):
+        command = RepeatWithdrawal(
+            group, args.name, proof.withdrawal, service.wall_ms(), service.token_expiry_ms()
+        )
+        await service.write_for(request, command)
+    return t.Done()
+
+
+def _current_name(service: Service, request: Request, args: t.ListVersions | t.ListWithdrawals) -> str:
     """Return the name of the file with `args.file_id`. Raises `RuleError` if the group has no such file."""
     files = service.state.files.rows(args.group)
     if args.name in files and files[args.name].first_revision == args.file_id:

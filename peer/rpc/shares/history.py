@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from cluster.api import types as t
+from peer.home.records import GroupKey
 from peer.manifest import Entry, FileEntry, FolderEntry, Manifest
 from peer.paths import conflict_original_path, covering_path, with_ancestors
 from peer.rpc.host import Host, handles
@@ -51,7 +52,7 @@ async def history(host: Host, shared: str) -> r.History:
     group, name, path = parse_path_in_group(shared)
     engine = await host.engine()
     versions = await files.current_versions(host, group, name)
-    warnings = await _fetch_manifests(engine, versions)
+    warnings = await fetch_manifests(engine, versions)
     key = engine.agent.credentials.require_group(group)
     # The size of each file that the result concerns. For a whole folder, those are its current files.
     sizes = {version.size_bytes for version in versions if version.kind == "file"}
@@ -104,7 +105,7 @@ async def recent_changes(host: Host, group: str, name: str, count: int) -> list[
     """Describe the last `count` versions of a share, oldest first. Raises `TrimaranError`."""
     engine = await host.engine()
     versions = (await read_history(host, group, name))[-count - 1 :]
-    await _fetch_manifests(engine, versions)
+    await fetch_manifests(engine, versions)
     return (await asyncio.to_thread(_describe_versions, engine, versions))[-count:]
 
 
@@ -152,7 +153,7 @@ def _is_chosen_conflict_copy(engine: Engine, step: _Step, path: str) -> bool:
 async def deleted_files(host: Host, shared: str) -> r.DeletedFiles:
     engine = await host.engine()
     versions = await read_history(host, *parse_shared_name(shared))
-    warnings = await _fetch_manifests(engine, versions)
+    warnings = await fetch_manifests(engine, versions)
     head = await engine.downloads.manifest_of(versions[-1])
 
     def find() -> list[r.DeletedFile]:
@@ -192,7 +193,7 @@ async def last_states(
     An entry is left out if its place is taken, either in `head` or by an entry that was deleted later.
     `deleted_in` has the numbers of the versions whose deletions count, or is None for all.
     """
-    warnings = await _fetch_manifests(engine, versions)
+    warnings = await fetch_manifests(engine, versions)
 
     def find() -> dict[int, list[Entry]]:
         deleted = []
@@ -233,12 +234,21 @@ def fitting_entries(
     return found
 
 
-async def _fetch_manifests(engine: Engine, versions: Sequence[t.FileView]) -> list[str]:
-    """Fetch a folder's missing manifests from online peers, newest first. Return warnings about gaps in the history."""
+async def fetch_manifests(
+    engine: Engine, versions: Sequence[t.FileView], *, includes_files: bool = False
+) -> list[str]:
+    """Fetch a folder's missing manifests from online peers, newest first. Return warnings about gaps in the history.
+
+    With `includes_files`, those of a single file's versions are fetched too.
+    """
     head, deadline, missing = versions[-1], time.monotonic() + FETCH_SECONDS, 0
     await engine.agent.ensure_token(head.group)
+    if head.withdrawn_revision:
+        await engine.offers.withdrawn_content(
+            engine.agent.credentials.require_group(head.group), head.share_id
+        )
     for version in reversed(versions):
-        if version.kind == "file" or await engine.downloads.saved_manifest(version):
+        if (version.kind == "file" and not includes_files) or await engine.downloads.saved_manifest(version):
             continue
         if (version.seeders or version.leechers) and time.monotonic() < deadline:
             with suppress(TrimaranError):
@@ -257,6 +267,22 @@ async def _fetch_manifests(engine: Engine, versions: Sequence[t.FileView]) -> li
     return warnings
 
 
+def _readable_manifest(engine: Engine, version: t.FileView) -> Manifest | None:
+    """Return a version's saved manifest, as if it had never had its blocked files. Blocks."""
+    manifest, group_id = (
+        engine.store.manifest(version.manifest_id),
+        engine.agent.credentials.group_id(version.group),
+    )
+    withdrawn = engine.store.withdrawn_from(GroupKey(version.group, group_id or 0), version.share_id)
+    return manifest and withdrawn.without_blocked(manifest)
+
+
+def earlier_paths(engine: Engine, versions: Sequence[t.FileView], path: str) -> list[tuple[Manifest, str]]:
+    """Return each manifest in which a file or directory had another name, with that name. Blocks."""
+    steps = _steps_across_renames(engine, versions, path)
+    return [(step.manifest, old_path) for step, old_path in steps if old_path != path]
+
+
 def _steps(engine: Engine, versions: Sequence[t.FileView], path: str = "") -> Iterator[_Step]:
     """Yield the readable versions of a folder with their changes at or below `path`, oldest first. Blocks."""
     # Since this time, the retention policy has kept the versions that deleted files.
@@ -265,14 +291,14 @@ def _steps(engine: Engine, versions: Sequence[t.FileView], path: str = "") -> It
     )
     readable: list[t.FileView] = []
     for index, version in enumerate(versions):
-        manifest = engine.store.manifest(version.manifest_id)
+        manifest = _readable_manifest(engine, version)
         if manifest is None or manifest.kind == "file":
             continue
         previous = next(filter(version.includes, reversed(readable)), None)
         readable.append(version)
         if previous is None and not path:
             continue
-        old = engine.store.manifest(previous.manifest_id) if previous else None
+        old = _readable_manifest(engine, previous) if previous else None
         changes = differences(old or _EMPTY, manifest, version.name, path)
         is_next = previous is versions[index - 1] and version.continues(previous)
         is_child = is_next and version.parent_id == versions[index - 1].version_id

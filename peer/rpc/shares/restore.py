@@ -1,4 +1,4 @@
-"""The RPC handlers of `restore` and `rm`, which bring back, delete or purge a share, a version or one path.
+"""The RPC handlers of `restore`, which bring back a share, a version or one path, and the deletion of paths.
 
 Peers exchange content only within the swarm of one version. A restored version therefore needs a seeder. If it would
 have none, this device first collects the content from the peers that have parts of it, and keeps it as hidden trash
@@ -19,7 +19,7 @@ from msgspec.structs import replace
 
 from cluster.api import types as t
 from peer.download.download import Download
-from peer.download.errors import share_label
+from peer.download.errors import BlockedFileError, share_label
 from peer.errors import translated_errors
 from peer.home.records import GroupKey
 from peer.manifest import Entry, FileEntry, FolderEntry, Manifest, ManifestError, Page
@@ -34,6 +34,7 @@ from peer.sharing.publish import publish_manifest
 from peer.storage.index import FileStatus, Signature
 from peer.storage.store import Store
 from peer.storage.trash import Origin, Trash, as_snapshot
+from peer.storage.withdrawn import WithdrawnContent
 from peer.sync.planning.situation import Presence
 from state_machine import commands as c
 from state_machine.schema.lineage import next_lineage
@@ -52,25 +53,11 @@ from trimaran.rpc.files import Files
 from trimaran.structs import convert_struct
 from trimaran.system.entries import link_status, remove_tree
 from trimaran.tasks import finish_in_thread
-from trimaran.values import parse_path_in_group, parse_shared_name, split_version
+from trimaran.values import parse_path_in_group, split_version
 
 POLL_SECONDS: Final = 0.2
 
 log = logging.getLogger("trimaran.peer.sync")
-
-
-@handles(Client.rm)
-async def remove(host: Host, shared: str) -> t.Done:
-    group, typed_name, path = parse_path_in_group(shared)
-    name, number = split_version(typed_name)
-    if not path:
-        parse_shared_name(shared)  # This rejects "NAME/", which may come from an empty variable in a script.
-        return await host.write(
-            c.RemoveFile(group, name) if number is None else c.RemoveVersion(group, name, number)
-        )
-    if number is not None:
-        raise usage_error("Only a whole version can be withdrawn. Nothing was changed.")
-    return await remove_paths(host, group, name, [path], keeps_parents=False)
 
 
 async def remove_paths(
@@ -110,15 +97,6 @@ def _with_emptied_parents(before: Manifest, after: Manifest, removed: set[str]) 
 @handles(Files.deleted)
 async def list_deleted(host: Host, group: str) -> list[t.RemovedView]:
     return [file for file in (await host.read(t.ListRemoved(group))).files if not file.purged]
-
-
-@handles(Client.purge)
-async def purge(host: Host, shared: str, file_id: Count | None, orphaned: bool) -> r.Done | t.Done:
-    group, name = parse_shared_name(shared)
-    if orphaned:
-        await (await host.engine()).replicas.purge_orphans(group, name)
-        return r.Done(revision=None)
-    return await host.write(c.PurgeFile(group, name, file_id=file_id))
 
 
 @handles(Client.restore)
@@ -171,6 +149,8 @@ async def _restore_version(
 ) -> r.RestoredFile:
     group, name = history[-1].group, history[-1].name
     version = next((listed for listed in history[:-1] if listed.version == number), None)
+    if version is not None and (restored := await _restore_without_blocked(host, history, version, message)):
+        return await _update_send_only_folders(host, restored)
     if version is not None and version.leechers and not version.seeders:
         engine = await host.engine()
         # If some content is missing, the trackers reject the revert, with an error that says what to do.
@@ -180,6 +160,38 @@ async def _restore_version(
     with _suggesting_available_version(history, number):
         response = await host.write(c.RevertFile(group, name, number, message=message))
     return await _update_send_only_folders(host, response.file)
+
+
+async def _restore_without_blocked(
+    host: Host, history: Sequence[t.FileView], version: t.FileView, message: str
+) -> t.FileView | None:
+    """Publish the other files of a version that has blocked ones. Return None if it has none, and so can be reverted to."""
+    if not history[-1].withdrawn_revision:
+        return None
+    engine, head = await host.engine(), history[-1]
+    withdrawn = await _withdrawn_from(engine, head)
+    if not withdrawn.is_enforced or not (version.seeders or version.leechers):
+        return None
+    listed = await engine.downloads.fetch_manifest(version, engine.timings.give_up_seconds)
+    if not await asyncio.to_thread(withdrawn.blocked_in, listed):
+        return None
+    if "file" in (version.kind, head.kind):
+        raise BlockedFileError(version, "")
+    manifest = await asyncio.to_thread(withdrawn.without_blocked, listed)
+    if manifest.has_content_of(await engine.downloads.fetch_manifest(head, engine.timings.give_up_seconds)):
+        return head
+    entries = await asyncio.to_thread(list, manifest.subtree(""))
+    await _collect_entries(engine, history, version, "", entries)
+    return await publish_restore(host, history, manifest, entries, message)
+
+
+async def _withdrawn_from(engine: Engine, head: t.FileView) -> WithdrawnContent:
+    """Return the withdrawn content of a share, at least as new as a head that was just read. Raises `TrimaranError`."""
+    with translated_errors():
+        await engine.agent.ensure_token(head.group)
+    key = engine.agent.credentials.require_group(head.group)
+    engine.agent.views.apply(key, head)
+    return await engine.offers.withdrawals.current(key, head.share_id)
 
 
 @contextmanager
@@ -291,6 +303,8 @@ async def _restore_path(
         )
         earlier_manifest = await downloads.fetch_manifest(earlier, patience_seconds)
     head_manifest = await downloads.fetch_manifest(head, engine.timings.give_up_seconds)
+    withdrawn = await _withdrawn_from(engine, head)
+    earlier_manifest = await asyncio.to_thread(withdrawn.without_blocked, earlier_manifest)
     old_path = path
     if not any(earlier_manifest.subtree(path)):  # It may have been renamed since.
         changes = (await path_history(host, f"{group}/{name}/{path}")).changes
@@ -474,6 +488,7 @@ async def _publish_edit(
     Unless a replica or a synced folder will seed the new version, its files are collected on this device first.
     """
     head = history[-1]
+    manifest = await asyncio.to_thread((await _withdrawn_from(engine, head)).without_blocked, manifest)
     # Synced folders bring their files to the new swarm automatically.
     if not is_seeded_by_replica and not any(version.is_automatic for version in history):
         await _collect(engine, head, {entry.file_hash for entry in manifest.files})
@@ -493,6 +508,7 @@ async def _publish_edit(
                 message=message,
                 is_restore=is_restore,
                 lineage=lineage,
+                withdrawn_revision=head.withdrawn_revision,
             )
             break
         except TrimaranError as error:
@@ -553,6 +569,8 @@ async def _collect(engine: Engine, version: t.FileView, only: Container[bytes] |
             for number, entry in enumerate(manifest.files)
             if entry.size_bytes and (only is None or entry.file_hash in only)
         }
+        for file_hash in engine.store.withdrawn_from(key, version.share_id).blocked_hashes(manifest):
+            wanted.pop(file_hash, None)
         entries = (entry for entry in manifest.files if entry.file_hash in wanted)
         for file_hash, places in engine.store.locations(key, entries).items():
             if any(place.status is FileStatus.UNCHANGED for place in places):

@@ -94,8 +94,11 @@ async def compare(
         name, version = split_version(typed)
         file = await downloads.find_version(group, name, None if is_current else version)
         if seconds_max is not None:
-            return await engine.manifest_fetches.manifest(file, seconds_max)
-        return await downloads.fetch_manifest(file, engine.timings.give_up_seconds / 6)
+            manifest = await engine.manifest_fetches.manifest(file, seconds_max)
+        else:
+            manifest = await downloads.fetch_manifest(file, engine.timings.give_up_seconds / 6)
+        withdrawn = engine.store.withdrawn_from(engine.agent.credentials.require_group(group), file.share_id)
+        return await asyncio.to_thread(withdrawn.without_blocked, manifest)
 
     name, version = split_version(parse_shared_name(shared)[1])
     if other is None and version is None:

@@ -6,6 +6,7 @@ These steps read only manifests. The next update brings the files to the merged 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Sequence
 from dataclasses import dataclass
 
 from cluster.api import types as t
@@ -13,19 +14,21 @@ from peer.download.downloads import Downloads
 from peer.home.records import PendingPublish, WorkingCopy
 from peer.manifest import Manifest
 from peer.paths import covering_path
+from peer.sharing.offer_rules import hashes_missing_from
 from peer.sharing.offers import Offers
 from peer.storage.index import ContentScope, Index
 from peer.storage.plan import Selector
 from peer.storage.store import Store
+from peer.storage.withdrawn import WithdrawnContent
 from peer.sync import errors
-from peer.sync.planning.divergence import Side, author_label, merge_folders
+from peer.sync.planning.divergence import Side, author_label, merge_folders, origin_stamp
 from peer.sync.planning.situation import MergeVersions, Situation
 from peer.sync.publish.hashing import shareable
 from peer.sync.publish.sender import VersionSender
 from peer.sync.state.copies import WorkingCopies
 from peer.sync.state.live_copy import LiveCopy
 from peer.version_fates import may_be_lost, may_relist_files, must_check_before_republishing
-from state_machine.schema.lineage import next_lineage
+from state_machine.schema.lineage import Lineage, next_lineage
 
 
 @dataclass(eq=False)
@@ -47,6 +50,7 @@ class DivergentVersions:
         lineage = next_lineage(
             self._sender.timeline(live), head.lineage if head else None, [ours.lineage, theirs.lineage]
         )
+        withdrawn = await self._offers.withdrawals.current(copy.group, copy.share_id)
         if may_be_lost(versions[0], situation.known, situation.view.era):
             if must_check_before_republishing(versions[0], situation.known, situation.head, lineage):
                 await asyncio.to_thread(reject_withdrawn_files, self._store.index, copy)
@@ -58,6 +62,10 @@ class DivergentVersions:
             manifest = await asyncio.to_thread(
                 shareable, copy, lambda: merge_folders(ours, theirs, lineage.stamp)
             )
+        if withdrawn.withdrawals:
+            manifest = await asyncio.to_thread(
+                self._without_withdrawn, copy, manifest, withdrawn, lineage, situation.history or ()
+            )
         pending = PendingPublish(
             parent_id=step.parent_id,
             manifest_id=manifest.id,
@@ -68,6 +76,37 @@ class DivergentVersions:
         )
         if version := await self._sender.try_send_version(live, manifest, pending):
             await self._sender.record_merge(live, version, manifest)
+
+    def _without_withdrawn(
+        self,
+        copy: WorkingCopy,
+        merged: Manifest,
+        withdrawn: WithdrawnContent,
+        lineage: Lineage,
+        history: Sequence[t.FileView],
+    ) -> Manifest:
+        """Return a merge without the withdrawn files that a lost version has brought. Blocks. Raises `TrimaranError`.
+
+        The device that withdrew a skipped version may have lacked its manifest, so its files also count by their stamp.
+        """
+        stamps = {withdrawal.skipped_stamp for withdrawal in withdrawn.withdrawals} - {0}
+        suspects = withdrawn.files_in(merged)
+        suspects += (file for file in (merged.files if stamps else ()) if origin_stamp(file) in stamps)
+        # Without enforcement, a withdrawal takes nothing from the versions that are rightly listed.
+        removed_ids = {withdrawal.version_id for withdrawal in withdrawn.withdrawals}
+        listed = [version for version in history if version.version_id not in removed_ids]
+        file_hashes = {file.file_hash for file in suspects}
+        unlisted = hashes_missing_from(self._store, file_hashes, [version.manifest_id for version in listed])
+        dropped = [file for file in suspects if file.file_hash in unlisted] + withdrawn.blocked_in(merged)
+        if not dropped:
+            return merged
+        if merged.kind == "file":
+            raise errors.withdrawn_before_restore(copy)
+        # A file that a withdrawn one has replaced takes its place again.
+        included = (version.manifest_id for version in reversed(listed) if version.lineage.stamp in lineage)
+        newest = next(filter(None, map(self._store.manifest, included)), None)
+        changes = {file.path: newest.find(file.path) if newest else None for file in dropped}
+        return withdrawn.without_blocked(merged.edited(changes, merged.busy))
 
     async def _relist_files(self, copy: WorkingCopy, version: t.FileView, manifest: Manifest) -> None:
         """Serve the local files again that a version has listed since before any withdrawal.

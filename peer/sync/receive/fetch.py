@@ -9,7 +9,7 @@ from dataclasses import dataclass
 
 from peer.download.download import Download
 from peer.download.errors import ShortageError
-from peer.home.records import PathIssue
+from peer.home.records import GroupKey, PathIssue
 from peer.manifest import Manifest
 from peer.sharing.offers import Offers
 from peer.storage.index import disk_bytes
@@ -27,6 +27,21 @@ class FileFetcher:
     _offers: Offers
     _copies: WorkingCopies
 
+    def __post_init__(self) -> None:
+        self._offers.withdrawals.listeners.append(self._drop_blocked_files)
+
+    async def _drop_blocked_files(self, group: GroupKey, share_id: int, _since: int) -> None:
+        """Ask for an update of the synced folders that are at a head with blocked files, as after a restore."""
+        withdrawn = self._store.withdrawn_from(group, share_id)
+        for live in list(self._copies.for_share(group, share_id)) if withdrawn.is_enforced else ():
+            folder, base, head = live.synced_folder, live.copy.base, live.head
+            if not (folder and folder.receives and base and head and base.version_id == head.version_id):
+                continue
+            manifest = await asyncio.to_thread(self._store.manifest, base.manifest_id)
+            if manifest and await asyncio.to_thread(withdrawn.without_blocked, manifest) is not manifest:
+                live.apply(transitions.recheck)
+                self._copies.mark_dirty(live)
+
     async def reuse_unlisted(self, job: UpdateJob, download: Download, manifest: Manifest) -> None:
         """Serve the local files again that the version takes over from an unlisted base, and reuse the others' chunks.
 
@@ -41,7 +56,8 @@ class FileFetcher:
                 if job.may_reuse_unlisted(places[0].path)
             }
             files = manifest.files if download.reusable else ()
-            return {file.file_hash for file in files if file.file_hash in download.reusable}
+            listed = {file.file_hash for file in files if file.file_hash in download.reusable}
+            return listed - download.withdrawn.blocked_hashes(manifest)
 
         if file_hashes := await asyncio.to_thread(relisted):
             await self._offers.relist(job.copy.group, job.version, file_hashes)

@@ -15,7 +15,7 @@ from functools import cache, partial
 from itertools import chain
 from pathlib import Path
 
-from peer.download.errors import bad_manifest
+from peer.download.errors import BlockedFileError, bad_manifest
 from peer.home.records import FolderConfig, PathIssue, Selection, WorkingCopy
 from peer.manifest import Manifest, ManifestError
 from peer.paths import (
@@ -99,7 +99,8 @@ class Merger:
             )
         if not wanted:
             raise errors.nothing_selected(copy.label)
-        selected = wanted
+        selected = _without_blocked_files(self._store, job, manifest, wanted)
+        selects_all = _selects_all(job, manifest, wanted, subtrees)
         wanted, unstorable = without_unstorable(selected)
         if subtrees is None:
             job.result.download.size_bytes = sum(item.size_bytes for item in wanted.values())
@@ -129,7 +130,7 @@ class Merger:
         outside = [path for path in rows.keys() - wanted.keys() if not selector.selects(path)]
         if job.is_partial_get:
             job.result.outdated_files = sum(_is_outdated(manifest, path, rows[path]) for path in outside)
-        takes_all = not outside and _selects_all(job, manifest, selected, subtrees)
+        takes_all = not outside and selects_all
         trusted = self._trusted_content(job, plan, rows)
         if (checked_by := self._checking_folder(job, plan, rows)) is None:
             pair_moves(plan, rows)  # A check reads the new files from the staging folder.
@@ -354,6 +355,21 @@ class Merger:
                 and not covering_path(step.path, private)
             }
         return trusted | self._store.index.statuses(job.copy.group, unchanged - trusted).keys()
+
+
+def _without_blocked_files(
+    store: Store, job: UpdateJob, manifest: Manifest, wanted: dict[str, TargetEntry]
+) -> dict[str, TargetEntry]:
+    """Return the wanted entries as if the version lacked its blocked files. Raises if they are all that was asked for."""
+    withdrawn = store.withdrawn_from(job.copy.group, job.version.share_id)
+    if not (blocked := {file.file_hash: file.path for file in withdrawn.blocked_in(manifest)}):
+        return wanted
+    rest = {path: item for path, item in wanted.items() if item.content not in blocked}
+    is_nothing_left = len(rest) < len(wanted) and all(item.is_folder for item in rest.values())
+    if is_nothing_left and (job.is_partial_get or manifest.kind == "file"):
+        first = next(item for item in wanted.values() if item.content in blocked)
+        raise BlockedFileError(job.version, blocked[first.content])
+    return rest
 
 
 def _selects_all(job: UpdateJob, manifest: Manifest, wanted: Tree, subtrees: set[str] | None) -> bool:

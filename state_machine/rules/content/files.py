@@ -13,7 +13,7 @@ from typing import Any
 from msgspec import json, structs
 
 from state_machine import limits
-from state_machine.commands import PublishVersion, RemoveFile, RemoveVersion
+from state_machine.commands import PublishVersion, RemoveFile
 from state_machine.draft import Draft
 from state_machine.errors import Error, RuleError
 from state_machine.rules.audit_log import log_action
@@ -200,22 +200,18 @@ def reserve_revocations(state: State, group: str, user: str, member: Member, cou
 
 
 def revoke_unreferenced_manifests(
-    state: State, draft: Draft, command: RemoveFile | RemoveVersion, manifest_ids: list[str]
+    state: State, draft: Draft, group: str, manifest_ids: list[str], charged_to: str, expires_ms: int
 ) -> list[str]:
-    """Revoke the tokens for the given manifests that the group no longer shares, and return their ids."""
-    group = command.group
+    """Revoke the tokens for the given manifests that the group no longer shares, and return their ids.
+
+    `charged_to` is the member whose quota the revocations use, or "" for an admin.
+    """
     revoked = [
         manifest_id for manifest_id in manifest_ids if not state.references_manifest(group, manifest_id)
     ]
-    is_admin = require_trusted_member(state, group, command.actor).is_admin
     for manifest_id in revoked:
         revoke_tokens(
-            state,
-            draft,
-            group,
-            manifest_id=manifest_id,
-            charged_to="" if is_admin else command.actor,
-            expires_ms=command.token_expiry_ms,
+            state, draft, group, manifest_id=manifest_id, charged_to=charged_to, expires_ms=expires_ms
         )
     return revoked
 
@@ -267,7 +263,10 @@ def remove_file(state: State, command: RemoveFile, draft: Draft) -> Any:
     reserve_revocations(state, group, command.actor, actor, len(state.history(group, name)))
 
     _list_as_removed(state, draft, command)
-    revoked = revoke_unreferenced_manifests(state, draft, command, state.drop_file(group, name))
+    unlisted, charged_to = state.drop_file(group, name), "" if actor.is_admin else command.actor
+    revoked = revoke_unreferenced_manifests(
+        state, draft, group, unlisted, charged_to, command.token_expiry_ms
+    )
     mark_name_unused(state, group, name, file.number)
     value = {
         "file_id": file.first_revision,

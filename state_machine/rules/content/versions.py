@@ -9,7 +9,14 @@ from typing import Any
 from msgspec.structs import replace
 
 from state_machine import limits
-from state_machine.commands import PublishVersion, RemoveVersion, RenameFile, RevertFile, SetFileEditors
+from state_machine.commands import (
+    PublishVersion,
+    RemoveVersion,
+    RenameFile,
+    RevertFile,
+    SetFileEditors,
+    WithdrawContent,
+)
 from state_machine.draft import Draft
 from state_machine.errors import Error, RuleError
 from state_machine.rules.audit_log import log_action
@@ -98,6 +105,14 @@ def _check_replace(state: State, command: PublishVersion, before: File, actor: M
 def _may_replace(state: State, group: str, file: File, user: str, member: Member) -> bool:
     group_editors = state.groups[group].settings.editors
     return "all" in (file.editors, group_editors) or _is_maintainer(file, user, member)
+
+
+def require_editor(state: State, group: str, name: str, user: str, member: Member) -> File:
+    """Return the current version of a file. Raises `RuleError` unless the user may replace it."""
+    current = files.find_file(state, group, name)
+    if not _may_replace(state, group, current, user, member):
+        raise RuleError(Error.CANNOT_REPLACE_FILE, group=group, name=name, owner=current.owner)
+    return current
 
 
 def _is_maintainer(file: File, user: str, member: Member) -> bool:
@@ -209,6 +224,11 @@ def revert_file(state: State, command: RevertFile, draft: Draft) -> Any:
 
 @rule
 def remove_version(state: State, command: RemoveVersion, draft: Draft) -> None:
+    remove_as_member(state, command, draft)
+
+
+def remove_as_member(state: State, command: RemoveVersion | WithdrawContent, draft: Draft) -> File:
+    """Remove the version that a command names, and return it. Raises `RuleError` if the actor may not."""
     group, name = command.group, command.name
     actor = require_trusted_member(state, group, command.actor)
     current = files.find_file(state, group, name)
@@ -224,9 +244,21 @@ def remove_version(state: State, command: RemoveVersion, draft: Draft) -> None:
             may_replace=_may_replace(state, group, current, command.actor, actor),
         )
     files.reserve_revocations(state, group, command.actor, actor, 1)
+    unlist(
+        state, draft, group, name, version, "" if actor.is_admin else command.actor, command.token_expiry_ms
+    )
+    log_action(
+        state, draft, group, command.at_ms, command.actor, "remove_version", name=name, version=version.number
+    )
+    return version
 
+
+def unlist(
+    state: State, draft: Draft, group: str, name: str, version: File, charged_to: str, token_expiry_ms: int
+) -> None:
+    """Remove an earlier version from the history, and revoke the tokens for it."""
     unlisted = history.remove_from_history(state, group, name, [version])
-    current = replace(current, withdrawn_revision=draft.revision)
+    current = replace(state.files.rows(group)[name], withdrawn_revision=draft.revision)
     value = {
         "file": files.put_current_version(state, group, name, current),
         "version_id": version.revision,
@@ -234,12 +266,11 @@ def remove_version(state: State, command: RemoveVersion, draft: Draft) -> None:
         "manifest_id": version.manifest_id,
         "epoch": draft.revision,
         "unlisted_manifest_ids": unlisted,
-        "revoked_manifest_ids": files.revoke_unreferenced_manifests(state, draft, command, unlisted),
+        "revoked_manifest_ids": files.revoke_unreferenced_manifests(
+            state, draft, group, unlisted, charged_to, token_expiry_ms
+        ),
     }
     draft.emit("version.removed", files.file_event_path(group, name), value)
-    log_action(
-        state, draft, group, command.at_ms, command.actor, "remove_version", name=name, version=version.number
-    )
 
 
 @rule

@@ -16,7 +16,7 @@ from testkit.files import read, write
 from testkit.peers.cached import MIB, cached, overwrite, uploaded_bytes, use_cache
 from testkit.peers.devices import Device, Devices, fast
 from testkit.waiting import eventually, until
-from trimaran.errors import UnfinishedError
+from trimaran.errors import NotFoundError, UnfinishedError
 from trimaran.reports import Progress
 from trimaran.tasks import cancel_and_wait
 
@@ -26,7 +26,7 @@ def model(folder: Path, label: str = "1") -> Path:
 
 
 async def stays_unavailable(call: Awaitable[Path]) -> None:
-    with pytest.raises(UnfinishedError):
+    with pytest.raises((UnfinishedError, NotFoundError)):
         await call
 
 

@@ -15,7 +15,7 @@ from peer.storage.trash import TRASH
 from state_machine import limits
 from state_machine.commands import PublishVersion
 from state_machine.rules.content import history
-from testkit.files import arrives, write
+from testkit.files import arrives, read, write
 from testkit.peers.fake_seeder import fake_seeder
 from testkit.peers.manifests import decode_manifest
 from testkit.peers.replicas import BIG, DAY_SECONDS, Crew, stored_contents
@@ -133,14 +133,7 @@ async def test_the_manifest_of_a_withdrawn_version_does_not_recover_its_content(
     async with fake_seeder(crew.devices, "eve") as eve:
         await crew.devices.promote("eve")
         await eve.publish("model", manifest)
-        # A download has a piece map once it has reused all local content, and asks peers for the rest.
-        await ben.until_transfers(
-            lambda rows: (
-                any(row.version == 3 and row.swarm for row in rows)
-                or (directory / "model/cfg").read_bytes() == b"secret"
-            )
-        )
-        assert (directory / "model/cfg").read_bytes() == b"clean"
+        await until(lambda: read(directory / "model") == {"common": b"common"})
         engine, secret = ben.internals.engine, manifest.find("cfg")
         view = engine.agent.views.by_name("boats")
         assert view is not None and secret is not None
@@ -200,3 +193,17 @@ async def test_an_evicted_removal_is_not_taken_for_a_restore_of_the_trackers(
     await crew.reconcile("ben")
     await crew["mal"].rm("boats/other@2")
     assert await survives_a_full_replica(crew, folder)
+
+
+async def test_a_replica_erases_a_purged_file_and_keeps_the_rest_of_its_versions(crew: Crew) -> None:
+    folder = await crew.add_replica("ben")
+    await crew.share(model := write(crew.directory / "model", notes=b"first", secret=BIG))
+    await crew.share(write(model, notes=b"second"))
+    await crew["ana"].purge("boats/model/secret")
+    await until(lambda: not (folder / "model/secret").exists() and (folder / "model/notes").exists())
+    await crew.until_replicated("model", 1, 1, 1)
+    await crew.reconcile("ben")
+    assert sorted(stored_contents(folder)) == [b"first", b"second"]
+
+    await crew.add_replica("cat")
+    await crew.until_replicated("model", 2, 2, 2)

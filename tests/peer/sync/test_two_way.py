@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import shutil
 import tempfile
 from pathlib import Path
@@ -396,7 +395,7 @@ async def test_a_withdrawn_file_is_not_served_again_under_another_mode(
     async with fake_seeder(devices, "mal") as mal:
         await mal.publish("site", bait)
         await vic.start()
-        await until(lambda: os.access(tmp_path / "vics/secret", os.X_OK))
+        await until(lambda: not (tmp_path / "vics/secret").exists())
         await vic.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
         engine = vic.internals.engine
         assert not engine.store.index.locations(

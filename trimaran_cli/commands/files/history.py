@@ -10,7 +10,7 @@ from trimaran.client import Client
 from trimaran.errors import DeniedError, Exit, NotFoundError, UsageError, usage_error
 from trimaran.formatting import format_names, format_size, format_time
 from trimaran.hints import command_line
-from trimaran.reports import Difference, Done
+from trimaran.reports import Difference, Withdrawal
 from trimaran.values import parse_path_in_group, parse_shared_name, split_version
 from trimaran_cli.commands.common.arguments import SharedName, SharedPath, Yes
 from trimaran_cli.commands.common.prompts import confirm
@@ -154,15 +154,18 @@ def rm(
     orphaned: Orphaned = False,
     yes: Yes = False,
     common: CommonOptions = DEFAULTS,
-) -> None:
+) -> int:
     """Delete a share, one version of it, or one path in it, from its group.
 
     The share's owner and the group's admins can do this. Members keep their working copies. For 30 days, `restore` brings
     the share back from a replica or from any other device that still has it.
 
-    GROUP/NAME@N withdraws only that version, which its author can do too. It must not be the current version.
+    GROUP/NAME@N withdraws only that version, which its author can do too. It must not be the current version. Files
+    that no other version has are no longer served, and no device shares them again without asking its user.
 
-    GROUP/NAME/PATH deletes a file or directory for everyone, even if the only device that has it is lost.
+    GROUP/NAME/PATH deletes a file or directory for everyone, even if the only device that has it is lost. With
+    `--purge`, it also withdraws every state of that path from all versions, even if it is already deleted. The other
+    files keep their history. If some versions could not be searched, the exit code is 7.
 
     `--purge` also works on a share that is already deleted. With `--file-id` or `--orphaned` it leaves the current
     share of that name alone.
@@ -171,37 +174,43 @@ def rm(
 
         trimaran rm crew/model
         trimaran rm crew/model@3
+        trimaran rm crew/campaign/passwords.txt --purge
         trimaran rm crew/leaked.env --purge
 
     Args:
-        purge: Also erase it from the replicas now (admins).
+        purge: Also erase it from the replicas now (admins, and for a path the share's owner).
     """
     _, _, path = parse_path_in_group(shared)
     version = None if path else split_version(parse_shared_name(shared)[1])[1]
     keeps_current = file_id is not None or orphaned
     if keeps_current and not purge:
         raise usage_error("--file-id and --orphaned need --purge.")
-    if purge and (path or version is not None):
+    if purge and version is not None:
         raise usage_error(
-            "--purge is for a whole share. A withdrawn version is always erased from the replicas."
+            "--purge is for a whole share or a path. A withdrawn version is always erased from the replicas."
         )
     out = common.output
     if not purge:
         warning = "" if path else "Only an admin can restore it. "
         confirm(f"{warning}Delete {shared} from the group, for all members?", yes=yes)
         effect = "Synced folders move it to the trash." if path else "Members keep their working copies."
-        out.result(common.client.rm(shared), f"Deleted {shared} from the group. {effect}")
-        return
-    confirm(f"This cannot be undone. Purge {shared} from the group and its replicas?", yes=yes)
-    client = common.client
-    if keeps_current:
-        done = client.purge(shared, file_id=file_id, orphaned=orphaned)
+        done = common.client.rm(shared)
+        out.result(done, f"Deleted {shared} from the group. {effect}")
     else:
-        done = _delete_and_purge(client, out, shared)
-    out.result(done, f"Purged {shared}. Members keep their working copies.")
+        scope = "all versions" if path else "the group and its replicas"
+        confirm(f"This cannot be undone. Purge {shared} from {scope}?", yes=yes)
+        client = common.client
+        if keeps_current or path:
+            done = client.purge(shared, file_id=file_id, orphaned=orphaned)
+        else:
+            done = _delete_and_purge(client, out, shared)
+        effect = "Members keep the copies in their trash." if path else "Members keep their working copies."
+        out.result(done, f"Purged {shared}. {effect}")
+    out.note(*done.warnings)
+    return Exit.UNFINISHED if purge and done.unread_versions else Exit.DONE
 
 
-def _delete_and_purge(client: Client, out: Output, shared: str) -> Done:
+def _delete_and_purge(client: Client, out: Output, shared: str) -> Withdrawal:
     try:
         file_id = client.files.info(shared).file_id
     except NotFoundError:  # The share is already deleted.
