@@ -15,6 +15,7 @@ import { deleteEntries, mayEdit, moveEntries, renameEntry } from "/edit.js";
 import { formatList, formatRate, formatSize, formatTime, formatTimeLeft, pluralize } from "/format.js";
 import { runSingleJob } from "/jobs.js";
 import { createPublicLink } from "/links.js";
+import { purgePath } from "/purge.js";
 import { canWrite, formatUser } from "/roles.js";
 import { folderRoute, routeTo, shareRef } from "/routes.js";
 import { showStartDialog } from "/selective_sync.js";
@@ -304,6 +305,8 @@ function menuOf({ item, local: { row }, status, group, onOpen, onGet, onSync }) 
     isEditable && { text: "Rename", onClick: () => renameEntry(entry) },
     isEditable && { text: "Move…", onClick: () => moveEntries([entry]) },
     isEditable && { text: "Delete", danger: true, onClick: () => deleteEntries([entry]) },
+    !isShare &&
+      file?.may_manage && { text: "Delete from all versions", danger: true, onClick: () => purgePath(entry) },
     isManaged && { text: "Rename", onClick: () => rename(file) },
     isManaged && {
       text: file.editors === "all" ? "Stop letting all members edit" : "Let all members edit",

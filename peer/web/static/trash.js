@@ -14,6 +14,7 @@ import {
   useAction,
 } from "/components.js";
 import { formatSize, formatTime, pluralize } from "/format.js";
+import { purgePath } from "/purge.js";
 import { useQuery } from "/queries.js";
 import { isAdmin } from "/roles.js";
 import { folderRoute } from "/routes.js";
@@ -114,11 +115,20 @@ export function Trash({ group, files }) {
     return html`<button class="small" disabled=${busy || !mayRestore} aria-label=${`Restore ${pathOf(row)}`}
       onClick=${() => run(() => (row.id ? restoreLocal(row) : restoreInGroup(group.name, row)))}>Restore</button>`;
   };
+  const menuItems = (row) => [
+    row.is_on_disk && { text: "Show in folder", onClick: () => reveal("ui.show_trashed", { id: row.id }) },
+    !row.id &&
+      row.path &&
+      files.find((file) => file.name === row.name)?.may_manage && {
+        text: "Delete from all versions",
+        danger: true,
+        onClick: () => run(() => purgePath({ ...row, group: group.name })),
+      },
+  ];
   const item = (row) => html`<li class="row" key=${row.id || row.file_id || pathOf(row)}>
     <div class="grow"><${SafeName}>${pathOf(row)}<//>
       <p class="quiet"><bdi>${row.text}</bdi> · ${formatTime(row.at)} · ${formatSize(row.size_bytes)}</p></div>
-    <${Menu} label=${`Actions for ${pathOf(row)}`}
-      items=${[row.is_on_disk && { text: "Show in folder", onClick: () => reveal("ui.show_trashed", { id: row.id }) }]}/>
+    <${Menu} label=${`Actions for ${pathOf(row)}`} items=${menuItems(row)}/>
     ${restoreButton(row)}</li>`;
   return html`<section class="history" aria-label="Trash">
     <div class="row"><p class="quiet grow">Deleted files are kept for up to 30 days. For the earlier versions of a file, open it.</p>

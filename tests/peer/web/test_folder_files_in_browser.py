@@ -210,3 +210,26 @@ def test_the_vendored_pdfjs_is_unmodified() -> None:
     for line in (directory / "SHA256SUMS").read_text().splitlines():
         digest, name = line.split()
         assert hashlib.sha256((directory / name).read_bytes()).hexdigest() == digest, name
+
+
+async def test_delete_from_all_versions(devices: Devices, browser: Browser, home_folder: Path) -> None:
+    ana = await devices.add("Ana")
+    files = {"brief.md": "brief", "copy.txt": "hunter2", "old.txt": "hunter1", "passwords.txt": "hunter2"}
+    await ana.sync.add("boats/Campaign", anas := write(home_folder / "anas", files))
+    page = await browser.open(await ana.ui())
+    await page.get_by_role("link", name="Campaign").click()
+
+    dialog = await choose(page, "passwords.txt", "Delete from all versions")
+    await assert_accessible(page)
+    await click(dialog, "Delete permanently")
+    await page.get_by_text("The current version has the same content as copy.txt").wait_for()
+    await page.keyboard.press("Escape")
+    await click(await choose(page, "copy.txt", "Delete from all versions"), "Delete permanently")
+    await until(lambda: names(anas) == {"brief.md", "old.txt"})
+
+    (anas / "old.txt").unlink()
+    await page.get_by_role("link", name="Trash").click()
+    await click(await choose(page, "Campaign/old.txt", "Delete from all versions"), "Delete permanently")
+    await page.get_by_text("Deleted old.txt from all versions.").wait_for()
+    await page.get_by_role("listitem").filter(has_text="old.txt").wait_for(state="detached")
+    assert await ana.file_paths("boats/Campaign@1") == ["brief.md"]
