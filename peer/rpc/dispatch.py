@@ -55,6 +55,7 @@ from peer.rpc.shares import (  # noqa: F401
     sync_preview,
     sync_wait,
     versions,
+    withdrawals,
 )
 from peer.rpc.suggestions import add_suggestion
 from trimaran.errors import usage_error
