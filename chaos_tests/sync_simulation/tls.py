@@ -56,7 +56,7 @@ class Authority:
     ca_pem = ""
     names = ()
     handover = ""
-    position_key = b"simulation"
+    position_key = withdrawal_key = b"simulation"
 
     def new_cas(self) -> list[str]:
         return []

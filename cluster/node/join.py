@@ -15,6 +15,7 @@ import hmac
 import logging
 import ssl
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -80,6 +81,10 @@ class NodeAuthority:
         self._peer_client_context: ssl.SSLContext | None = None
         self.ca_pem = self._folder.ca.read_text()
         self._authorities = self._read_authorities()
+        self.withdrawal_key = b""
+        with suppress(AuthorityError):
+            ca_key = tls.load_cluster_authority(self._folder).key_pem
+            self.withdrawal_key = hmac.digest(ca_key, b"trimaran withdrawal", "sha256")
 
     def sign(self, purpose: signatures.Purpose, statement: str) -> str:
         return signatures.sign(self._tls_key, purpose, statement)

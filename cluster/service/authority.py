@@ -47,6 +47,8 @@ class Authority(Protocol):
     names: list[str]
     # The secret with which this node signs its positions and removals. It lasts as long as the node's TLS key.
     position_key: bytes
+    # The secret with which all nodes sign withdrawals. It lasts as long as the CA's key, and is empty without that.
+    withdrawal_key: bytes
     # The signature with which a former node has named this one as its successor, or "".
     handover: str
 

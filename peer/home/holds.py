@@ -55,10 +55,16 @@ class Hold(Struct, frozen=True, omit_defaults=True):
     absent_since: float = 0.0  # The Unix time since which it has been gone, or 0.
     # The user has answered "restore". The path stays held until it is replaced, in case a program writes to it.
     is_undone: bool = False
+    # The file has withdrawn content, which no saved option lets go. With `ALLOWED`, the user has since agreed to it.
+    is_withdrawn: bool = False
 
     @property
     def asks(self) -> bool:
         return self.code in QUESTION_CODES
+
+    def allows(self, size_bytes: int, mtime_ns: int) -> bool:
+        """Whether the user has agreed to a file in this state. Other content may be a copy of another held file."""
+        return (self.code, self.size_bytes, self.mtime_ns) == (ALLOWED, size_bytes, mtime_ns)
 
     @property
     def issue(self) -> PathIssue:

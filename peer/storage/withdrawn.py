@@ -109,6 +109,10 @@ class WithdrawnContent:
         """Return the digests under which content is withdrawn. Without any, it may be published."""
         return {match.digest for match in self._matches(file_hash, size_bytes) if not match.is_readmitted}
 
+    def was_withdrawn(self, file_hash: bytes, size_bytes: int) -> bool:
+        """Whether content was ever withdrawn. A readmission is one editor's word, and no other user's consent."""
+        return bool(self._matches(file_hash, size_bytes))
+
     def files_in(self, manifest: Manifest) -> list[FileEntry]:
         """Return the files whose content is withdrawn, with or without enforcement."""
         found = self._in_pages(manifest.pages)

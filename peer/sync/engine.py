@@ -111,7 +111,7 @@ class SyncEngine:
         )
 
         self._capturer = capturer = Capturer(store, history, file_threads, tasks)
-        hashing = Hashing(store, capturer, file_threads, PrivacyGuard())
+        hashing = Hashing(store, capturer, file_threads, PrivacyGuard(store, offers.withdrawals))
         sender = VersionSender(agent, store, offers, copies, scanner, large_deletions)
         self.consent_guard = consent_guard = ConsentGuard(agent, store, copies, scanner, hashing)
         publisher = ChangePublisher(

@@ -81,7 +81,7 @@ async def list_versions(service: Service, request: Request, args: t.ListVersions
 async def list_withdrawals(
     service: Service, request: Request, args: t.ListWithdrawals
 ) -> t.WithdrawalsResponse:
-    state, group, key = service.state, args.group, service.authority.position_key
+    state, group, key = service.state, args.group, service.authority.withdrawal_key
     name = _current_name(service, request, args) if args.file_id else args.name
     service.row_rate.take(request, len(state.withdrawals.rows(group)) // SCANNED_PER_ROW)
     withdrawals, cursor = paginate(
@@ -102,7 +102,7 @@ async def prove_withdrawal(service: Service, request: Request, args: t.ProveWith
     is_same_file = proof.name == args.name or (
         find_file(state, group, args.name).first_revision == proof.withdrawal.file_id
     )
-    key, group_id = service.authority.position_key, queries.group_id(state, group)
+    key, group_id = service.authority.withdrawal_key, queries.group_id(state, group)
     is_valid = is_same_file and withdrawal_proofs.is_genuine(key, group_id, proof)
     if is_valid and any(lost_parts(state, group, args.name, proof.withdrawal)):
         command = RepeatWithdrawal(

@@ -107,7 +107,7 @@ def _allow(live: LiveCopy, paths: list[str]) -> list[str]:
             is_folder[inner] = stat.S_ISDIR(status.st_mode)
             if secret_reason(location, status, Patterns(()), inner, is_link=is_link(location)):
                 secrets.append(path)
-        ledger.record(inner, Hold(ALLOWED))
+        ledger.record(inner, Hold(ALLOWED, is_withdrawn=live.holds.entries.get(inner, Hold("")).is_withdrawn))
     live.save_holds(without_rules_for(ledger.result(), is_folder))
     return secrets
 

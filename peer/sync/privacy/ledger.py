@@ -18,7 +18,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from peer.home.holds import ALLOWED, EARLIER, GIT_IGNORED, GIT_TREE, IGNORED, SECRET, Hold, Holds
-from peer.home.records import WorkingCopy
+from peer.home.records import ShareRequest, WorkingCopy
 from peer.paths import (
     METADATA_FOLDER,
     base_name,
@@ -45,7 +45,8 @@ from trimaran.system.files import open_regular_file
 ABSENT_SECONDS_MAX: Final = 86_400.0
 HASHED_BYTES_MAX: Final = 1 << 20  # A larger file is hashed only once another file has its size.
 CONTENTS_MAX: Final = 8  # For each file.
-INNER_FILES_MAX: Final = 1_000  # For each held directory.
+INNER_FILES_MAX: Final = 1_000  # For each directory that is kept back.
+ENTRIES_MAX: Final = 10_000  # Beyond this, the files of merely ignored directories are not recorded.
 
 
 class Ledger:
@@ -84,8 +85,7 @@ class Ledger:
                 self.record(inner, known)
             else:
                 self.record(inner, hold)
-                if hold.code != GIT_TREE and (path in found.issues or name_reason(inner, is_folder=True)):
-                    self._record_inside(inner, hold)
+                self._record_inside(inner, hold, is_asked=path in found.issues)
 
     def _note_withheld(self) -> None:
         """Hold the paths that a release up to 1.2 has listed in the folder, because a member had removed their rule."""
@@ -95,9 +95,12 @@ class Ledger:
                 if os.path.lexists(f"{self._copy.path}/{path}"):
                     self.record(path, Hold(SECRET, "it was ignored until the group changed the rules"))
 
-    def _record_inside(self, directory: str, hold: Hold) -> None:
-        """Record the files of a held directory, which no scan enters, so that their copies are recognized."""
-        if self.entries[directory].kind != "folder":
+    def _record_inside(self, directory: str, hold: Hold, *, is_asked: bool) -> None:
+        """Record the files of a directory that is kept back, which no scan enters, so that their copies are recognized."""
+        if self.entries[directory].kind != "folder" or hold.code == GIT_TREE:
+            return
+        is_private = is_asked or (hold.asks and name_reason(directory, is_folder=True))
+        if not is_private and (len(self.entries) > ENTRIES_MAX or _is_generated(directory, hold)):
             return
         root = Path(self._copy.path)
         files = (parent / name for parent, _, names in (root / directory).walk() for name in names)
@@ -109,7 +112,14 @@ class Ledger:
         """Hold a path of the share, with the state that it has now. The earlier contents stay known."""
         self._current.add(path)
         known = self.entries.get(path) or Hold("", since_ns=time.time_ns())
-        hold = replace(known, code=hold.code, reason=hold.reason, tree=hold.tree, kind=hold.kind)
+        hold = replace(
+            known,
+            code=hold.code,
+            reason=hold.reason,
+            tree=hold.tree,
+            kind=hold.kind,
+            is_withdrawn=hold.is_withdrawn,
+        )
         location = f"{self._copy.path}/{parent_of(path) if hold.kind == 'entries' else path}".rstrip("/")
         try:
             status = link_status(location)
@@ -121,6 +131,8 @@ class Ledger:
             signature = Signature(0, 0, signature.inode)
         kind = hold.kind if hold.kind == "entries" else "folder" if is_folder else "file"
         hold = replace(hold, kind=kind, absent_since=0.0)
+        if signature != _signature(hold) and hold.asks:
+            hold = _with_size_mark(hold)
         if signature != _signature(hold) or known.absent_since or is_folder:
             hold = replace(
                 hold,
@@ -161,6 +173,10 @@ class Ledger:
 
     def is_answered(self, path: str, hold: Hold, *, is_folder: bool = False) -> bool:
         """Whether the folder's options let a path of the share go, although `hold` applies to it."""
+        if hold.is_withdrawn:  # A saved pattern may be the very mistake that the withdrawal has undone.
+            request = self._copy.request
+            given = request.given_secrets if isinstance(request, ShareRequest) else ()
+            return Patterns(given).match(path or self._copy.top)
         if hold.code == GIT_TREE:
             return self._options.synced is None or self._choices.syncs(path)
         if hold.code == GIT_IGNORED and self._choices.for_ignored(hold.tree) == git_trees.SHARE_IGNORED:
@@ -194,7 +210,7 @@ class Ledger:
                 if hold is not None and hold.code == EARLIER:
                     found[path] = hold
                 continue
-            if hold is None and self.entries.get(inner, Hold("")).code != ALLOWED:
+            if hold is None and not self._is_allowed(inner, change):
                 hold = _covering_hold(path, active)
                 if hold is None and (has_folders or not is_folder):
                     hold = self._moved_hold(path, change, identities)
@@ -208,6 +224,13 @@ class Ledger:
                 path_in_share(path), replace(hold, kind="deleted" if changes[path] is None else "file")
             )
         return found
+
+    def _is_allowed(self, path: str, change: Change) -> bool:
+        """Whether the user has agreed to the entry at a path of the share, and not to one that was there before."""
+        hold = self.entries.get(path)
+        if hold is None or hold.code != ALLOWED:
+            return False
+        return not isinstance(change, ScannedFile) or change.signature.inode == hold.inode
 
     def _holds_path(self, path: str, hold: Hold, row: Row | None, change: Change) -> bool:
         """Whether a record holds its own path, which has this row and this change."""
@@ -339,6 +362,21 @@ def _other_halves(
     return dict.fromkeys(found - earlier.keys(), Hold(EARLIER, next(iter(earlier.values())).reason))
 
 
+def _is_generated(directory: str, hold: Hold) -> bool:
+    """Whether an ignored directory has only what tools create again. A marker gives it the code `SECRET`."""
+    name = base_name(directory)
+    return (
+        hold.code == SECRET
+        or name in (".git", "node_modules")
+        or git_trees.CACHES.match(name, is_folder=True)
+    )
+
+
+def size_mark(size_bytes: int) -> bytes:
+    """Return what stands for the content of a large file that was gone before it was hashed."""
+    return f"{size_bytes} bytes".encode()
+
+
 def _signature(hold: Hold) -> Signature:
     return Signature(hold.size_bytes, hold.mtime_ns, hold.inode)
 
@@ -358,8 +396,14 @@ def _is_same_entry(hold: Hold, signature: Signature, location: str) -> bool:
     return not hold.absent_since or hold.mtime_ns == signature.mtime_ns
 
 
+def _with_size_mark(hold: Hold) -> Hold:
+    if hold.is_hashed or hold.size_bytes <= HASHED_BYTES_MAX or size_mark(hold.size_bytes) in hold.contents:
+        return hold
+    return replace(hold, contents=(*hold.contents, size_mark(hold.size_bytes))[-CONTENTS_MAX:])
+
+
 def _absent(hold: Hold) -> Hold:
-    return replace(hold, absent_since=hold.absent_since or time.time())
+    return replace(_with_size_mark(hold), absent_since=hold.absent_since or time.time())
 
 
 def _has_expired(hold: Hold) -> bool:

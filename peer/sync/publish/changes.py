@@ -89,6 +89,11 @@ class ChangePublisher:
         manifest, updates, carried, needs_update = await asyncio.to_thread(
             self._build, situation, live.local.observation, delays, parent, changes, busy, lineage
         )
+        if (
+            manifest is not None
+            and (allowed := await self._sender.without_blocked(live, manifest)) is not manifest
+        ):
+            manifest, needs_update = allowed, True
         # This precedes the request, so that it is saved with the pending version, and also holds if the response is lost.
         if needs_update:
             live.apply(transitions.recheck)

@@ -68,6 +68,15 @@ class VersionSender:
         """Return whether a timeline has begun since a version was prepared, so that it needs another stamp."""
         return pending.lineage is not None and pending.lineage.stamp < self.timeline(live)
 
+    async def without_blocked(self, live: LiveCopy, manifest: Manifest) -> Manifest:
+        """Return a next version without the blocked files that it inherits, or the same object if it has none."""
+        withdrawn = await self._offers.withdrawals.current(live.copy.group, live.copy.share_id)
+        return (
+            await asyncio.to_thread(withdrawn.without_blocked, manifest)
+            if withdrawn.is_enforced
+            else manifest
+        )
+
     async def send_version(self, live: LiveCopy, manifest: Manifest, pending: PendingPublish) -> t.FileView:
         """Save `pending`, and publish it.
 

@@ -179,7 +179,7 @@ class SharePublisher:
                 if not (lacks_list and await self._head_manifest(copy, head)):
                     await finish_in_thread(live.save_holds, holds)
                     break
-        if request.holds_git_ignored:
+        if request.is_for_folder:
             issues = source.found.issues
             source.found.issues = {path: issue for path, issue in issues.items() if issue.code != GIT_IGNORED}
         raise_for_issues(source.found)
@@ -397,8 +397,7 @@ def _hold_private(
     ledger.entries = store.database.holds_around(live.copy) | ledger.entries
     ledger.note_scan(found)
     if ledger.entries:
-        # Unlike a saved pattern, one that the user gives now also answers the question about earlier changes.
-        allowed = Patterns(request.allow_secrets if not request.holds_git_ignored else ())
+        allowed = Patterns(request.given_secrets)
         ledger.entries = {
             path: hold
             for path, hold in ledger.entries.items()

@@ -16,7 +16,7 @@ from testkit.files import read, write
 from testkit.peers.cached import MIB, cached, overwrite, uploaded_bytes, use_cache
 from testkit.peers.devices import Device, Devices, fast
 from testkit.waiting import eventually, until
-from trimaran.errors import NotFoundError, UnfinishedError
+from trimaran.errors import UnfinishedError
 from trimaran.reports import Progress
 from trimaran.tasks import cancel_and_wait
 
@@ -26,7 +26,7 @@ def model(folder: Path, label: str = "1") -> Path:
 
 
 async def stays_unavailable(call: Awaitable[Path]) -> None:
-    with pytest.raises((UnfinishedError, NotFoundError)):
+    with pytest.raises(UnfinishedError):
         await call
 
 
@@ -114,7 +114,7 @@ async def test_publishing_a_withdrawn_version_again_gets_nothing_from_a_cache(
     await devices.until_not_served(ben, version.manifest_id)
 
     # Ben gets the new manifest, but not the content, as if its author knew only the hashes.
-    await ana.share(write(tmp_path / "model", read(secret)), replace=True)
+    await ana.share(write(tmp_path / "model", read(secret)), replace=True, allow_secrets=["*"])
     await ben.files.browse("boats/model@3")
     await ana.stop()
     await stays_unavailable(cached(ben, "boats/model@3"))
@@ -138,7 +138,7 @@ async def test_an_interrupted_download_of_a_withdrawn_version_completes_no_later
 
     for files in ({"clean": b"1"}, leaked):
         shutil.rmtree(source)
-        await ana.share(write(source, files), replace=True, allow_mass_deletion=True)
+        await ana.share(write(source, files), replace=True, allow_mass_deletion=True, allow_secrets=["*"])
         if files is not leaked:
             await ana.rm("boats/model@1")
     await ben.files.browse("boats/model@3")

@@ -210,6 +210,19 @@ async def test_a_directory_stays_private_without_its_marker(devices: Devices, tm
     assert (await pair.bens_files()).keys() == {"readme"}
 
 
+@pytest.mark.parametrize("content", ["salaries", LARGE], ids=["small", "large"])
+async def test_a_copy_is_held_whatever_becomes_of_its_original(
+    devices: Devices, tmp_path: Path, content: str
+) -> None:
+    files = {RULES: "hr/\npay.csv", "hr/pay": content, "pay.csv": content + "2", ".env": content + "33"}
+    pair = await start(devices, tmp_path, files)
+    await pair.ana.stop()
+    shutil.copytree(pair.anas / "hr", pair.anas / "hr copy")
+    write(pair.anas, {"first": files["pay.csv"], "pay.csv": None, "second": files[".env"], ".env": "edited"})
+    await pair.ana.start()
+    assert (await pair.bens_files()).keys() == {RULES, "readme"}
+
+
 async def test_a_renamed_repository_is_held(devices: Devices, tmp_path: Path) -> None:
     pair = await start(devices, tmp_path, {".git/config": "token"})
     (pair.anas / ".git").rename(pair.anas / "git-backup")
