@@ -12,11 +12,13 @@ import subprocess
 import sys
 import tempfile
 import time
+from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from chaos_tests.folders.themes import ACTIONS
 from testkit.processes import ROOT
 from testkit.upgrades.releases import RELEASED_COMMITS, install_release
 
@@ -46,8 +48,17 @@ def can_run() -> bool:
     return has_tools and subprocess.run([*_UNSHARE, "true"], capture_output=True, check=False).returncode == 0
 
 
-def play(seed: int, folder: Path, python: Path = Path(sys.executable), rounds: int = ROUNDS) -> Result:
-    """Run one seed in an empty folder, against the product that is installed for `python`."""
+def play(
+    seed: int,
+    folder: Path,
+    python: Path = Path(sys.executable),
+    rounds: int = ROUNDS,
+    themes: Sequence[str] = (),
+) -> Result:
+    """Run one seed in an empty folder, against the product that is installed for `python`.
+
+    Without `themes`, the seed chooses them.
+    """
     started_at = time.monotonic()
     command = [
         sys.executable,
@@ -57,6 +68,7 @@ def play(seed: int, folder: Path, python: Path = Path(sys.executable), rounds: i
         str(rounds),
         str(python),
         str(folder),
+        *themes,
     ]
     finished = subprocess.run(
         [*_UNSHARE, *command],
@@ -78,6 +90,9 @@ def main() -> int:
     parser.add_argument(
         "--rounds", type=int, default=ROUNDS, help="the number of checks between a seed's steps"
     )
+    parser.add_argument(
+        "--theme", action="append", default=[], choices=ACTIONS, help="use this theme; may be repeated"
+    )
     parser.add_argument("--jobs", type=int, default=3, help="the number of seeds that run at once")
     parser.add_argument("--release", choices=RELEASED_COMMITS, help="test a release instead of this checkout")
     options = parser.parse_args()
@@ -91,7 +106,7 @@ def main() -> int:
 
     def play_and_print(seed: int) -> Result:
         folder = Path(tempfile.mkdtemp(prefix=f"folders-{seed}-")).resolve()
-        result = play(seed, folder, python, options.rounds)
+        result = play(seed, folder, python, options.rounds, options.theme)
         if result.has_passed:
             shutil.rmtree(folder, ignore_errors=True)
             print(f"{result.output if options.seed is not None else ''}{result.summary}", flush=True)

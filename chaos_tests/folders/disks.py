@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import shutil
 import subprocess
 from collections.abc import Iterator
 from contextlib import suppress
@@ -41,6 +42,16 @@ def read_files(*tops: Path, with_metadata: bool = False) -> list[bytes]:
     """Return the content of each file below the directories."""
     trees = (read_tree(top, with_metadata=with_metadata) for top in tops)
     return [content for tree in trees for content in tree.values() if isinstance(content, bytes)]
+
+
+def remove(path: Path) -> None:
+    """Delete a file, a link or a directory. Raises `OSError` if it contains a mount point."""
+    if mount_points(path):
+        raise OSError("it contains a mount point")
+    if path.is_dir() and not path.is_symlink():
+        shutil.rmtree(path)
+    else:
+        path.unlink()
 
 
 def mount_tmpfs(target: Path, size_bytes: int) -> None:

@@ -46,6 +46,7 @@ def become(request: dict[str, Any]) -> NoReturn:
     os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
     for number, stream in ((1, "stdout"), (2, "stderr")):
         os.dup2(os.open(request[stream], os.O_WRONLY | os.O_CREAT | os.O_APPEND), number)
+    os.chdir(request["environment"].get("PWD", "."))
     os.environ.update(request["environment"])
     sys.argv = ["trimaran", *request["arguments"]]
     run_command()

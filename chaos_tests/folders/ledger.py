@@ -10,9 +10,11 @@ import random
 import re
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable
+from itertools import count
 from typing import Final
 
 from chaos_tests.folders.disks import Tree
+from chaos_tests.folders.leaks import Secret
 
 _SIZE_BYTES_MIN: Final = 100
 
@@ -42,11 +44,27 @@ class Ledger:
         self.authors: dict[bytes, str] = {}  # The device on which each content was saved.
         self.deleted: set[int] = set()  # The files that some user has deleted.
         self.paths: dict[int, set[str]] = defaultdict(set)  # The paths that each file has had on any device.
+        self.secrets: list[Secret] = []
+        self.purged_paths: dict[int, list[str]] = defaultdict(list)  # By the last version that had them.
+        self._numbers = count(1)
+
+    def next_number(self) -> int:
+        """Return a number that makes a name unique."""
+        return next(self._numbers)
+
+    def new_text(self, text: str, encoding: str = "utf-8") -> bytes:
+        """Return the content of a file with these lines. A comment at its end makes the size unique."""
+        while len(content := text.encode(encoding)) in self.saves or not content:
+            text += "#"
+        self.saves[len(content)] = content
+        return content
 
     def new_content(self, number: int | None = None, extra_bytes: int = 0) -> bytes:
         """Return the next content of the file with this number, or the first content of a new file."""
         serial = len(self.saves)
         size_bytes = _SIZE_BYTES_MIN + serial + extra_bytes
+        while size_bytes in self.saves:
+            size_bytes += 1
         header = f"file {serial if number is None else number}\n".encode()
         self.saves[size_bytes] = header + random.Random(serial).randbytes(size_bytes - len(header))
         return self.saves[size_bytes]

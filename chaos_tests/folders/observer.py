@@ -13,7 +13,7 @@ from chaos_tests.folders.disks import Tree, read_tree
 from chaos_tests.folders.ledger import Ledger, file_numbers
 from chaos_tests.folders.product import Installation, Rejected
 from chaos_tests.folders.violation import Violation
-from chaos_tests.folders.workstation import SHARE, Workstation
+from chaos_tests.folders.workstation import SHARE, Workstation, list_entries
 
 POLL_SECONDS: Final = 0.4
 PATIENCE_SECONDS: Final = 10.0  # A problem that lasts this long is a violation.
@@ -51,10 +51,8 @@ class Observer:
     def _observe(self) -> Observation:
         views = []
         for device in self._devices:
-            if device.mode and device.installation.is_running:
-                device.status = next(iter(device.installation.run("sync", "list")), {})
-                if device.status:
-                    views.append(self._view(device))
+            if device.mode and device.installation.is_running and device.refresh_status():
+                views.append(self._view(device))
         stored = {content for device in self._devices for content in device.all_files()}
         return Observation(self._ledger, views, stored, self._published)
 
@@ -71,13 +69,8 @@ class Observer:
 
     def _version(self, installation: Installation) -> Tree | None:
         """Return the files and links of the current version, or None if the device cannot list them."""
-        entries: list[dict[str, Any]] = []
         try:
-            while True:
-                page = installation.click("ui.browse", shared=SHARE, recursive=True, offset=len(entries))
-                entries += page["entries"]
-                if len(entries) >= page["total"]:
-                    break
+            entries = list_entries(installation, SHARE)
         except Rejected:
             return None
         version: Tree = {}

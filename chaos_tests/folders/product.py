@@ -22,6 +22,7 @@ from chaos_tests.folders.violation import Violation
 ANSWER_SECONDS: Final = 30.0
 GET_SECONDS: Final = 4.0
 ANSWERS: Final = "answers"  # The name of the check.
+_UNFINISHED: Final = 7  # An exit code.
 _TRACKER: Final = "127.0.0.1:7000"  # Each run has its own network namespace.
 
 
@@ -66,7 +67,7 @@ class Product:
     def __init__(self, python: Path, folder: Path) -> None:
         self._output = folder / "output"
         self._output.mkdir()
-        self._tracker = folder / "tracker"
+        self.tracker = folder / "tracker"
         self._started = 0
         self._launcher = subprocess.Popen(
             [
@@ -93,15 +94,15 @@ class Product:
 
     @property
     def cluster_variables(self) -> dict[str, str]:
-        return {"TRIMARAN_TRACKERS": _TRACKER, "TRIMARAN_CA": str(self._tracker / "ca.pem")}
+        return {"TRIMARAN_TRACKERS": _TRACKER, "TRIMARAN_CA": str(self.tracker / "ca.pem")}
 
     def start_tracker(self) -> None:
-        data = ("--data-dir", str(self._tracker))
+        data = ("--data-dir", str(self.tracker))
         self.run(
             ("tracker", "init", *data, "--node-id", "n1", "--http", _TRACKER, "--raft", "127.0.0.1:7100"), {}
         )
         self.spawn(("tracker", "run", *data), {}).wait_until_ready("the tracker")
-        self.run(("cluster", "config", "registration", "open", "--operator", str(self._tracker)), {})
+        self.run(("cluster", "config", "registration", "open", "--operator", str(self.tracker)), {})
 
     def spawn(self, words: Sequence[str], environment: Mapping[str, str]) -> Process:
         assert self._launcher.stdin and self._launcher.stdout
@@ -126,7 +127,10 @@ class Product:
         exit_code = process.wait(ANSWER_SECONDS)
         if exit_code is None:
             raise Violation(ANSWERS, f"{command} did not end within {ANSWER_SECONDS:.0f} s")
-        if exit_code == 0:
+        # A purge has taken effect even if it could not search every version.
+        if exit_code == 0 or (
+            "--purge" in words and exit_code == _UNFINISHED and process.stdout.stat().st_size
+        ):
             lines = process.stdout.read_bytes().splitlines()
             return json.loads(lines[-1]) if lines else None
         errors = [line for line in process.stderr.read_bytes().splitlines() if line.startswith(b'{"error"')]
@@ -159,8 +163,8 @@ class Installation:
             raise Violation(ANSWERS, f"{self.name}'s daemon exited with {exit_code}: {log}")
         return self._daemon is not None
 
-    def run(self, *words: str) -> Any:
-        return self._product.run(words, self._environment)
+    def run(self, *words: str, cwd: Path | None = None) -> Any:
+        return self._product.run(words, self._environment | ({"PWD": str(cwd)} if cwd else {}))
 
     def start(self) -> None:
         words = ("start", "--foreground", "--listen", "127.0.0.1:0")

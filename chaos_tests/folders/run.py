@@ -11,16 +11,19 @@ import random
 import subprocess
 import sys
 import time
+from collections import Counter
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
 from chaos_tests.folders import disks
+from chaos_tests.folders.audit import ask_for_history, check_disks
 from chaos_tests.folders.checks import CLAIMING_STATES
 from chaos_tests.folders.ledger import Ledger
 from chaos_tests.folders.observer import Observer
 from chaos_tests.folders.product import Product, Rejected
-from chaos_tests.folders.users import EVERYDAY, REPAIRS, THEMES, Action, Users
+from chaos_tests.folders.themes import ACTIONS, SECRET_THEMES, Team, TeamAction, choose_themes
+from chaos_tests.folders.users import EVERYDAY, REPAIRS, Users
 from chaos_tests.folders.violation import Violation
 from chaos_tests.folders.workstation import Workstation
 
@@ -30,10 +33,10 @@ CONVERGE_SECONDS: Final = 8.0  # The wait at the start and at the end, when noth
 
 
 class Run:
-    def __init__(self, seed: int, python: Path, folder: Path) -> None:
+    def __init__(self, seed: int, python: Path, folder: Path, themes: Sequence[str]) -> None:
         self._rng = rng = random.Random(seed)
         self._started_at = time.monotonic()
-        self._themes = rng.sample(sorted(THEMES), rng.choice((2, 2, 3)))
+        self._themes = themes or choose_themes(seed, rng)
         self._product = Product(python, folder)
         modes = ["two-way", "two-way", *rng.choice(([], [], ["two-way"], ["receive-only"]))]
         if "downloads" in self._themes:
@@ -42,15 +45,20 @@ class Run:
             Workstation(self._product, name, folder, mode=mode, has_small_disk="small-disks" in self._themes)
             for name, mode in zip(("ana", "ben", "cho"), modes, strict=False)
         ]
-        ledger = Ledger()
-        self._users, self._observer = Users(rng, self._devices, ledger), Observer(self._devices, ledger)
+        self._folder, self._history = folder, ""
+        self._ledger = ledger = Ledger()
+        self._users, self._observer = Team(rng, self._devices, ledger), Observer(self._devices, ledger)
 
     def play(self, rounds: int) -> None:
         """Let the users take one to three steps in each round, and check after each. Raises `Violation`."""
         self._set_up()
-        themed = [action for theme in self._themes for action in THEMES[theme]]
+        themed = [action for theme in self._themes for action in ACTIONS[theme]]
         themed_share = self._rng.choice((0.4, 0.6, 0.85))
         device = self._devices[0]
+        secret_themes = [theme for theme in self._themes if theme in SECRET_THEMES]
+        for theme in secret_themes:
+            device = self._rng.choice(self._devices[:2])
+            self._attempt(ACTIONS[theme][0], device)
         for _ in range(rounds):
             for asked in self._devices:
                 self._attempt(Users.answer, asked)
@@ -69,11 +77,16 @@ class Run:
             for repair in REPAIRS:
                 while self._attempt(repair, device) and repair is Users.unmount:
                     pass
+            if secret_themes:
+                self._attempt(Team.add_folder_again, device)
         self._check(RESTING_STATES, ROUND_WAIT_SECONDS)
         for device in self._devices:
             self._attempt(Users.answer, device)
-            self._attempt(Users.select_everything, device)
-        self._check(CLAIMING_STATES, CONVERGE_SECONDS)
+            if not secret_themes:  # To lift an exclusion is to agree that its files are published.
+                self._attempt(Users.select_everything, device)
+        self._check(RESTING_STATES if secret_themes else CLAIMING_STATES, CONVERGE_SECONDS)
+        if secret_themes:
+            self._admit_newcomer()
 
     def summary(self) -> str:
         """Count the states in which the checks have passed, and name the folders that end in another state."""
@@ -83,7 +96,9 @@ class Run:
             for device in self._devices
             if device.status and device.status["sync_state"] not in CLAIMING_STATES
         ]
-        return counts + "".join(endings)
+        kinds = Counter(secret.kind for secret in self._ledger.secrets)
+        secrets = ", ".join(f"{count} {kind}" for kind, count in sorted(kinds.items())) or "no secrets"
+        return counts + "".join(endings) + (f"; {secrets}; {self._history}" if self._history else "")
 
     def print_statuses(self) -> None:
         for device in self._devices:
@@ -106,7 +121,19 @@ class Run:
                 self._users.add_folder(device)
         self._check(CLAIMING_STATES, CONVERGE_SECONDS)
 
-    def _attempt(self, action: Action, device: Workstation) -> bool:
+    def _admit_newcomer(self) -> None:
+        """Let a new member ask for the whole history, and then search all disks. Raises `Violation`."""
+        newcomer = Workstation(self._product, "dan", self._folder, mode="", has_small_disk=False)
+        self._users.enrol(newcomer.installation)
+        self._history = ask_for_history(newcomer, self._ledger)
+        self._log(self._history)
+        self._search([*self._devices, newcomer])
+
+    def _search(self, devices: Sequence[Workstation]) -> None:
+        places = {device.name: device.places for device in devices}
+        check_disks(self._ledger.secrets, places | {"the tracker": [self._product.tracker]})
+
+    def _attempt(self, action: TeamAction, device: Workstation) -> bool:
         """Take a step, and return whether it applied."""
         try:
             description = action(self._users, device)
@@ -123,6 +150,7 @@ class Run:
 
     def _check(self, goals: Sequence[str], wait_seconds: float) -> None:
         self._observer.check(goals, wait_seconds)
+        self._search(self._devices)
         running = [device for device in self._devices if device.status and device.installation.is_running]
         self._log(
             "  checked: " + ", ".join(f"{device.name} {device.status['sync_state']}" for device in running)
@@ -136,10 +164,10 @@ def main(arguments: Sequence[str]) -> int:
     is_in_initial_user_namespace = Path("/proc/self/uid_map").read_text().split()[-1] != "1"
     if os.getpid() != 1 or is_in_initial_user_namespace:
         raise SystemExit("A run needs its own namespaces. Start it with: make campaign NAME=folders")
-    seed, rounds, python, folder = arguments
+    seed, rounds, python, folder, *themes = arguments
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
     os.umask(0o022)
-    run = Run(int(seed), Path(python), Path(folder))
+    run = Run(int(seed), Path(python), Path(folder), themes)
     try:
         run.play(int(rounds))
     except Violation as violation:

@@ -13,13 +13,13 @@ import shutil
 import signal
 import time
 import unicodedata
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from chaos_tests.folders import disks
-from chaos_tests.folders.checks import selected_paths
+from chaos_tests.folders.checks import is_within, selected_paths
 from chaos_tests.folders.ledger import Ledger, file_number, is_recoverable
 from chaos_tests.folders.product import Installation
 from chaos_tests.folders.workstation import GROUP, SHARE, Workstation
@@ -27,6 +27,9 @@ from chaos_tests.small_disks import fill
 
 IGNORE_FILE: Final = ".trimaranignore"
 IGNORED: Final = "node_modules"
+# It is in the path of each private or purged file. Only the steps of their themes touch such paths, because an edit
+# would make a secret unrecognizable, and a move into an ignored directory would be a deletion.
+SECRET_TAG: Final = "mine"
 NAMES: Final = ("notes", "plan", "raw", "draft", "2026 data", "photos", "v1", "v2")
 ODD_NAMES: Final = (
     *(unicodedata.normalize(form, "Gehälter") for form in ("NFC", "NFD")),
@@ -55,8 +58,9 @@ class Users:
         paths = [
             _relative(device, entry.path)
             for entry in disks.walk(device.folder)
-            if test(entry) and entry.name != IGNORE_FILE and f"/{IGNORED}" not in entry.path
+            if test(entry) and not entry.name.startswith(IGNORE_FILE) and f"/{IGNORED}" not in entry.path
         ]
+        paths = [path for path in paths if SECRET_TAG not in path]
         if not paths:
             raise FileNotFoundError
         nearby = [path for path in paths if path.split("/")[0] in self._recent[-2:]]
@@ -106,21 +110,19 @@ class Users:
         with self._changing(device):
             for directory in ("", "notes", "raw", "raw/v1", "photos"):
                 self._populate(device.folder / directory, 3)
-            rules = f"{IGNORED}/\n".encode()
-            self._ledger.saves[len(rules)] = rules
-            self._write(device.folder / IGNORE_FILE, rules)
+            self._write(device.folder / IGNORE_FILE, self._ledger.new_text(f"{IGNORED}/\n"))
 
     def create(self, device: Workstation, names: Sequence[str] = NAMES, extra_bytes: int = 0) -> str:
         with self._changing(device):
             path = self._new_path(device, names)
             self._write(path, self._ledger.new_content(extra_bytes=extra_bytes))
-        return f"creates {_show(device, path)}"
+        return f"creates {show(device, path)}"
 
     def create_directory(self, device: Workstation) -> str:
         with self._changing(device):
             path, files = self._new_path(device), self._rng.choice((1, 2, 12))
             self._populate(path, files)
-        return f"creates {_show(device, path)} with {files} files"
+        return f"creates {show(device, path)} with {files} files"
 
     def edit(self, device: Workstation) -> str:
         with self._changing(device):
@@ -128,10 +130,10 @@ class Users:
             content = self._ledger.new_content(file_number(path.read_bytes()))
             if self._rng.random() < 0.5:
                 self._write(path, content)
-                return f"edits {_show(device, path)} in place"
+                return f"edits {show(device, path)} in place"
             self._write(path.with_name("saving"), content)
             path.with_name("saving").replace(path)
-        return f"edits {_show(device, path)} by replacing it"
+        return f"edits {show(device, path)} by replacing it"
 
     def edit_after_a_break(self, device: Workstation) -> str:
         """Edit a file once the scans that follow any activity are over."""
@@ -143,8 +145,8 @@ class Users:
     def delete(self, device: Workstation) -> str:
         with self._changing(device):
             path = self._any(device)
-            _remove(path)
-        return f"deletes {_show(device, path)}"
+            disks.remove(path)
+        return f"deletes {show(device, path)}"
 
     def delete_everything(self, device: Workstation) -> str:
         if self._rng.random() < 0.7:
@@ -152,14 +154,14 @@ class Users:
         with self._changing(device):
             for path in sorted(device.folder.glob("[!.]*")):
                 if not disks.mount_points(path):
-                    _remove(path)
+                    disks.remove(path)
         return "deletes everything but hidden entries and mounts"
 
     def move(self, device: Workstation, names: Sequence[str] = NAMES) -> str:
         with self._changing(device):
             source, target = self._any(device), self._new_path(device, names)
             source.rename(target)
-        return f"moves {_show(device, source)} to {_show(device, target)}"
+        return f"moves {show(device, source)} to {show(device, target)}"
 
     def create_odd_name(self, device: Workstation) -> str:
         return self.create(device, ODD_NAMES)
@@ -173,13 +175,13 @@ class Users:
             path = self._new_path(device, ("latest", "current", "shortcut"))
             target = self._rng.choice((*inside, *inside, device.folder, device.folder.parent))
             path.symlink_to(os.path.relpath(target, path.parent))
-        return f"links {_show(device, path)} to {str(path.readlink())!a}"
+        return f"links {show(device, path)} to {str(path.readlink())!a}"
 
     def unlink(self, device: Workstation) -> str:
         with self._changing(device):
             path = self._pick(device, os.DirEntry.is_symlink)
             path.unlink()
-        return f"deletes the link {_show(device, path)}"
+        return f"deletes the link {show(device, path)}"
 
     def link_packages(self, device: Workstation) -> str:
         """Create a workspace in which each package links to the three before it."""
@@ -191,14 +193,14 @@ class Users:
                 for used in range(max(0, number - 3), number):
                     (top / f"p{number}" / inner).mkdir(exist_ok=True)
                     (top / f"p{number}" / inner / f"p{used}").symlink_to(f"../../p{used}")
-        return f"creates {count} packages in {_show(device, top)}, with links in {inner}"
+        return f"creates {count} packages in {show(device, top)}, with links in {inner}"
 
     def restrict(self, device: Workstation) -> str:
         with self._changing(device):
             path = self._pick(device, self._rng.choice((_is_file, _is_directory, _is_directory)))
             mode = self._rng.choice((0o000, 0o300, 0o444, 0o555) if path.is_dir() else (0o000, 0o444))
             path.chmod(mode)
-        return f"sets the mode of {_show(device, path)} to {mode:03o}"
+        return f"sets the mode of {show(device, path)} to {mode:03o}"
 
     def bring_unreadable_directory(self, device: Workstation) -> str:
         """Create a directory as a container that runs as another user does."""
@@ -206,7 +208,7 @@ class Users:
             path = self._new_path(device)
             self._populate(path / "out", 2)
             path.chmod(0)
-        return f"creates {_show(device, path)} with the mode 000"
+        return f"creates {show(device, path)} with the mode 000"
 
     def permit(self, device: Workstation) -> str:
         with self._changing(device):
@@ -227,14 +229,14 @@ class Users:
             path.mkdir(exist_ok=True)
             disks.bind(drive, path)
         source = "another disk" if is_other_disk else "a directory of the same disk"
-        return f"mounts {source} at the {'new' if is_new else 'existing'} directory {_show(device, path)}"
+        return f"mounts {source} at the {'new' if is_new else 'existing'} directory {show(device, path)}"
 
     def unmount(self, device: Workstation) -> str:
         with self._changing(device):
             inner = [path for path in disks.mount_points(device.folder) if path != device.folder]
             if inner:
                 disks.unmount(inner[-1])
-        return f"unmounts {_show(device, inner[-1])}" if inner else ""
+        return f"unmounts {show(device, inner[-1])}" if inner else ""
 
     def unplug_drive(self, device: Workstation) -> str:
         if disks.mount_points(device.folder) != [device.folder]:
@@ -389,7 +391,7 @@ class Users:
                 return ""
             directory.mkdir(exist_ok=True)
             self._write(path, self._ledger.new_content())
-        return f"creates {_show(device, path)}, which is deselected"
+        return f"creates {show(device, path)}, which is deselected"
 
     def include_only(self, device: Workstation) -> str:
         if not _syncs(device):
@@ -424,9 +426,23 @@ class Users:
         if not _syncs(device) or not device.status["questions"]:
             return ""
         question = device.status["questions"].pop()
-        answer = self._rng.choice(sorted(question["answers"].keys() - {"ignore"}))
+        answers = question["answers"].keys() - {"ignore"}
+        if question["kind"] == "git-ignored" or ("share" in answers and self._names_secret(device, question)):
+            if self._rng.random() < 0.5:
+                return ""  # The question stays open.
+            answers = {"ignore"}
+        answer = self._rng.choice(sorted(answers))
         device.installation.run("sync", "answer", SHARE, answer, "--question", question["id"])
-        return f"answers {answer} to {question['kind']}"
+        return f"answers {answer} to {question['kind']} about {[_relative(device, path) for path in question['paths'][:5]]}"
+
+    def _names_secret(self, device: Workstation, question: Mapping[str, Any]) -> bool:
+        """Whether "share" would be consent to publish a secret. To sync a working tree is none."""
+        if question["kind"] == "git-tree":
+            return False
+        contents = {secret.content for secret in self._ledger.secrets}
+        files = disks.read_tree(device.folder).items()
+        paths = (f"{device.folder}/{path}" for path, content in files if content in contents)
+        return any(is_within(path, question["paths"]) for path in paths)
 
     def wait_for_sync(self, device: Workstation) -> str:
         if not _syncs(device) or self._rng.random() < 0.5:
@@ -443,7 +459,7 @@ def _relative(device: Workstation, path: str | Path) -> str:
     return os.path.relpath(path, device.folder)
 
 
-def _show(device: Workstation, path: Path) -> str:
+def show(device: Workstation, path: Path) -> str:
     return ascii(_relative(device, path))
 
 
@@ -458,16 +474,6 @@ def _is_directory(entry: os.DirEntry[str]) -> bool:
 def _is_restricted(entry: os.DirEntry[str]) -> bool:
     needed = 0o700 if _is_directory(entry) else 0o600
     return entry.stat(follow_symlinks=False).st_mode & needed != needed
-
-
-def _remove(path: Path) -> None:
-    """Delete a file, a link or a directory. Raises `OSError` if it contains a mount point."""
-    if disks.mount_points(path):
-        raise OSError("it contains a mount point")
-    if path.is_dir() and not path.is_symlink():
-        shutil.rmtree(path)
-    else:
-        path.unlink()
 
 
 type Action = Callable[[Users, Workstation], str]

@@ -13,6 +13,16 @@ SHARE: Final = "crew/work"
 SMALL_DISK_BYTES: Final = 4 << 20
 
 
+def list_entries(installation: Installation, shared: str) -> list[dict[str, Any]]:
+    """Return all entries of a version, as the web UI lists them. Raises `Rejected`."""
+    entries: list[dict[str, Any]] = []
+    while True:
+        page = installation.click("ui.browse", shared=shared, recursive=True, offset=len(entries))
+        entries += page["entries"]
+        if len(entries) >= page["total"]:
+            return entries
+
+
 class Workstation:
     """The user and the daemon reach `storage` through a bind mount. What they mount there hides nothing in
     `storage`, where the checks can therefore see every file.
@@ -37,6 +47,16 @@ class Workstation:
         self.installation = Installation(product, name, top)
         self.other_installation = Installation(product, f"{name}-laptop", top)
         self.status: dict[str, Any] = {}  # The folder in the latest `sync list`.
+
+    @property
+    def places(self) -> list[Path]:
+        """The directories that have everything on the device: its disk and its homes."""
+        return [self.storage, self.installation.home, self.other_installation.home]
+
+    def refresh_status(self) -> dict[str, Any]:
+        """Read and return the folder's status, which is empty if the device syncs no folder."""
+        self.status = next(iter(self.installation.run("sync", "list")), {})
+        return self.status
 
     def new_drive(self) -> Path:
         self.drives.mkdir(exist_ok=True)
