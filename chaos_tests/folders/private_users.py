@@ -47,22 +47,31 @@ class PrivateUsers(SecretKeepers):
         self._scan(device, path)
         return f"creates the secret {show(device, path)}"
 
-    def create_ignored(self, device: Workstation) -> str:
+    def create_ignored(
+        self, device: Workstation, scopes: Sequence[Scope] = SCOPES, *, is_exact: bool = False
+    ) -> str:
         self._get_ready(device)
         with self._changing(device):
-            place, scope = self._tagged_path(device, "Gehälter"), self._rng.choice(SCOPES)
+            place, scope = self._tagged_path(device, "Gehälter"), self._rng.choice(scopes)
             path, named = _private_path(place, scope)
             directory = self._rng.choice((device.folder, place.parent))
-            line = rule_files.spell(self._rng, _as_rule(named, directory, scope), directory)
-            file = directory / self._rng.choice((IGNORE_FILE, IGNORE_FILE, IGNORE_FILE, f"{IGNORE_FILE}.txt"))
+            line, file = _as_rule(named, directory, scope), directory / IGNORE_FILE
+            if not is_exact and self._rng.random() < 0.7:
+                line = rule_files.spell(self._rng, line, directory)
+                file = self._rng.choice((file, file, file, directory / f"{IGNORE_FILE}.txt"))
             encoding = self._save_rules(file, [*rule_files.read_lines(file), line])
             reason = f"{line!a} in {show(device, file)} ({encoding})"
             self._write_private(device, path, scope, f"of {reason}")
         self._scan(device, path)
         return f"creates {show(device, path)}, and writes {reason}"
 
+    def create_broadly_ignored(self, device: Workstation) -> str:
+        return self.create_ignored(device, ("suffix", "directory"), is_exact=True)
+
     def create_excluded(self, device: Workstation) -> str:
         """Add the folder with `--exclude`, and let the shell complete the value."""
+        if device.mode != "two-way":
+            return ""
         self._get_ready(device)
         scope: Scope = self._rng.choice(("file", "file", "directory"))
         path, named = _private_path(self._tagged_path(device, "salaries"), scope)
@@ -227,5 +236,5 @@ PRIVATE_THEMES: Final[dict[str, tuple[PrivateAction, ...]]] = {
     "ignore-rules": (PrivateUsers.create_ignored, PrivateUsers.create_ignored, *_HAZARDS, *_RULE_CHANGES),
     "exclusions": (PrivateUsers.create_excluded, *_HAZARDS),
     "git-trees": (PrivateUsers.create_working_tree, *_HAZARDS, *_RULE_CHANGES),
-    "escapes": (PrivateUsers.create_ignored, PrivateUsers.take_out_of_rule),
+    "escapes": (PrivateUsers.create_broadly_ignored, PrivateUsers.take_out_of_rule),
 }

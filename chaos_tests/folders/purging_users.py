@@ -44,7 +44,9 @@ class PurgingUsers(SecretKeepers):
                 self._write(device.folder / path, states[-1])
             if not _arrives(states[-1], [other.folder / path for other in online]):
                 return f"creates {str(path)!a}, which does not reach everyone"
-        events.append(f"{len(states)} states reach {', '.join(other.name for other in online)}")
+        events.append(
+            f"{'it reaches' if len(states) == 1 else 'two states reach'} {', '.join(other.name for other in online)}"
+        )
         for holder in (other for other in online if other.mode == "two-way"):
             self._back_up(holder)
             if holder is not owner and self._rng.random() < 0.7:

@@ -16,7 +16,6 @@ def spell(rng: random.Random, rule: str, directory: Path) -> str:
     return rng.choice(
         (
             rule,
-            rule,
             f"/{rule}",
             f"./{rule}",
             f"{directory}/{rule}",

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 
 import pytest
@@ -15,9 +16,17 @@ pytestmark = pytest.mark.slow
 def test_seeded_users_break_no_check(tmp_path: Path) -> None:
     if not can_run():
         pytest.skip("needs user namespaces")
-    result = play(0, tmp_path.resolve())
+    result = play(0, tmp_path.resolve(), rounds=4)
     assert result.has_passed, result.output
     assert "up-to-date" in result.summary
+
+
+def test_private_and_purged_files_reach_no_other_device(tmp_path: Path) -> None:
+    if not can_run():
+        pytest.skip("needs user namespaces")
+    result = play(1, tmp_path.resolve(), rounds=1, themes=["secret-names", "ignore-rules", "purges"])
+    assert result.has_passed, result.output
+    assert re.search(r"\d private, \d withdrawn; dan listed [1-9]\d* and downloaded [1-9]", result.summary)
 
 
 @pytest.mark.parametrize(
