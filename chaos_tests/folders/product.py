@@ -31,6 +31,7 @@ class Rejected(Exception):
 
     def __init__(self, error: Mapping[str, str]) -> None:
         super().__init__(f"{error['code']}: {error['message']}")
+        self.code = error["code"]
 
 
 class Process:

@@ -12,8 +12,10 @@ from typing import Final
 from chaos_tests.folders import disks
 from chaos_tests.folders.leaks import Secret, traces
 from chaos_tests.folders.ledger import Ledger, file_number, is_recoverable
+from chaos_tests.folders.product import Rejected
 from chaos_tests.folders.secret_keepers import SecretKeepers
 from chaos_tests.folders.users import show
+from chaos_tests.folders.violation import Violation
 from chaos_tests.folders.workstation import SHARE, Workstation
 
 ARRIVAL_SECONDS: Final = 10.0
@@ -62,7 +64,12 @@ class PurgingUsers(SecretKeepers):
         last_version = max(entry["version"] for entry in owner.installation.run("log", SHARE))
         # A purge that fails may still have deleted the file.
         self._ledger.record_change(owner.name, states, [])
-        owner.installation.run("rm", f"{SHARE}/{path}", "--purge", "--yes")
+        try:
+            owner.installation.run("rm", f"{SHARE}/{path}", "--purge", "--yes")
+        except Rejected as error:
+            if error.code in ("usage", "denied"):  # Otherwise the theme would pass without any purge.
+                raise Violation("withdrawn", f"the owner cannot purge {str(path)!a}: {error}") from None
+            raise
         self._ledger.purged_paths[last_version].append(path.as_posix())
         for state in states:
             holders = frozenset(name for name, found in had.items() if state in found)
