@@ -7,7 +7,6 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from peer.paths import covering_path
 from peer.patterns import Patterns
 from peer.storage.ignores import GIT_IGNORE_FILE, read_lines
 from trimaran.errors import usage_error
@@ -62,8 +61,8 @@ class GitChoices:
         return next(choices, "")
 
     def syncs(self, tree: str) -> bool:
-        """Whether two-way sync may take in a tree. Any choice about it, or about a tree around it, says so."""
-        return any(named in ("", ".") or covering_path(tree, [named]) for _, named in self._choices)
+        """Whether two-way sync may take in a tree."""
+        return any(choice == SYNC and named in ("", tree) for choice, named in self._choices)
 
 
 def git_lines(directory: str, *, is_root: bool) -> tuple[str, ...]:

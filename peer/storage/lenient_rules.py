@@ -14,7 +14,7 @@ from trimaran.values import exact_pattern
 
 _INVISIBLE: Final = re.compile("[\ufeff\u200b-\u200f\u2060\u00ad]")
 _QUOTES: Final = "\"'`\u2018\u2019\u201c\u201d\u201e"
-_BRACES: Final = re.compile(r"\{([^{}]*,[^{}]*)\}")
+_BRACES: Final = re.compile(r"\{([^{},]*+,[^{}]*+)\}")
 _SEPARATOR: Final = re.compile(r"\\(?![\s\[\]#!])")  # A backslash that escapes nothing.
 _READINGS_MAX: Final = 32  # Of one line, because another member may have written it.
 # A path that starts at the working directory, at the user's home or at a drive.
@@ -53,7 +53,7 @@ def _readings(line: str, directory: str) -> Iterator[str]:
     if not text or text.startswith(("#", "!")):
         return
     yield text
-    text = cleaned(re.sub(r"\s+(#|//).*", "", text))
+    text = cleaned(re.sub(r"\s(#|//).*", "", text))
     readings = [text, *_without_braces(text)]
     if not _BRACES.search(text):
         readings += map(cleaned, re.split("[,;]", text))

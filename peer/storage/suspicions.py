@@ -16,12 +16,14 @@ import re
 from collections.abc import Collection, Container, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import cached_property, lru_cache
+from itertools import islice
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from peer.home.holds import GIT_IGNORED, GIT_TREE, SECRET, Hold, RuleSet
 from peer.home.records import PathIssue
 from peer.paths import base_name, conflict_original_path, parent_of, path_in_share
+from peer.patterns import is_within_limits
 from peer.storage import git_trees
 from peer.storage.git_trees import GitChoices
 from peer.storage.ignores import (
@@ -42,8 +44,9 @@ from trimaran.text_files import NotTextError, decode_text
 
 # The name of an ignore file with a slip, a suffix from Notepad, or the marker of a conflict copy.
 _NEAR_NAME: Final = re.compile(r"[._]?trimaran[-_.]?ignore(\.txt|\.conflict-.*|[. ]*)", re.IGNORECASE)
-_INCLUDE: Final = re.compile(r"#\s*include[\s:]+([^/\\]+)", re.IGNORECASE)
+_INCLUDE: Final = re.compile(r"#\s*+include[\s:]++([^/\\]++)", re.IGNORECASE)
 _EXCLUDE: Final = "--exclude"
+_FILES_MAX: Final = 8  # Of each kind in one directory, because other members can add them.
 _QUOTED_CHARS_MAX: Final = 200
 
 
@@ -190,13 +193,14 @@ class Suspicions:
         return Hold(GIT_TREE, "it is a Git working tree")
 
     def _git_rule(self, context: _Context, path: str, *, is_folder: bool) -> str | None:
-        """Return the line with which Git ignores an entry that the share does not have, or None."""
+        """Return the line with which Git ignores an entry, or None if there is none or the entry is exempt."""
         rule = _positive_rule(context.git, path, is_folder=is_folder) if context.git else None
-        if rule is None or context.is_ignored_by_git or path in self._options.in_share:
+        if rule is None or self._ignores.is_overridden(path, is_folder=is_folder):
             return None
-        if self._ignores.is_overridden(path, is_folder=is_folder):
-            return None
-        return rule
+        # A member decides what the share has, and so must not override the user's choice.
+        if self._choices.for_ignored(context.tree or "") == git_trees.SKIP_IGNORED:
+            return rule
+        return None if context.is_ignored_by_git or path in self._options.in_share else rule
 
     def _by_other_rules(self, context: _Context, path: str, *, is_folder: bool) -> Hold | None:
         if not (context.lenient or context.former or context.inherited) or base_name(path) == IGNORE_FILE:
@@ -271,9 +275,13 @@ def _read_leniently(
 
     Raises `OSError` and `TrimaranError`.
     """
-    lines = {name: _lenient_lines(read_bytes(f"{directory}/{name}")) for name in names}
+    # The real ignore file comes first, so that no number of others displaces it.
+    files = sorted(names, key=lambda name: (name != IGNORE_FILE, name))[:_FILES_MAX]
+    files = [name for name in files if not Path(f"{directory}/{name}").is_dir()]
+    lines = {name: _lenient_lines(read_bytes(f"{directory}/{name}")) for name in files}
     matches = (_INCLUDE.fullmatch(cleaned(line)) for some in lines.values() for line in some)
-    includes = includes.union(cleaned(match[1]) for match in matches if match)
+    named = dict.fromkeys((*sorted(includes), *(cleaned(match[1]) for match in matches if match)))
+    includes = frozenset(islice(named, _FILES_MAX))
     for name in sorted(includes - lines.keys()):
         with suppress(OSError, TrimaranError, ValueError):  # The line may be a mere comment.
             lines[name] = _lenient_lines(read_bytes(f"{directory}/{name}"))
@@ -293,4 +301,4 @@ def _lenient_lines(data: bytes) -> tuple[str, ...]:
     for part in (data, *(part for part in parts if b"\0" in data or not part.isascii())) if data else ():
         with suppress(NotTextError):
             lines += decode_text(part).splitlines()
-    return tuple(dict.fromkeys(lines))
+    return tuple(dict.fromkeys(filter(is_within_limits, lines)))

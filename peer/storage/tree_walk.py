@@ -220,6 +220,8 @@ class _Walk:
             self._skip(path, IGNORED)
             if (rule := self._excluded.rule_for(relative, is_folder=is_folder)) not in DEFAULT_IGNORES:
                 self._remember(path, rule, Hold(holds.IGNORED), is_folder=is_folder)
+            elif rule == ".git" and is_utf8(path):  # The other defaults are temporary files.
+                self.scan.kept[path] = Hold(holds.IGNORED)
         elif issue := self._ignores.check(path, is_folder=is_folder) or self._suspicions.problem(path):
             self._skip(path, issue)
             if issue is IGNORED:

@@ -85,7 +85,7 @@ async def preview(
 async def _mode_of_add(engine: Engine, settings: FolderConfig, given: SyncMode | None) -> SyncMode:
     try:
         with translated_errors():
-            return (await sync._choose_mode(engine, settings, given))[0]
+            return (await sync.choose_mode(engine, settings, given))[0]
     except UnavailableError:  # With `--foreground`, the command waits for the trackers, and may publish then.
         return given or "two-way"
 

@@ -151,7 +151,7 @@ class SharePublisher:
                     for path in found.folders
                     if path == copy.top or selector.selects(path, is_folder=True)
                 ]
-            holds = _hold_private(live, request, found, options)
+            holds = _hold_private(self._store, live, request, found, options)
             result = ShareResult(
                 group=copy.group.name,
                 name=copy.name,
@@ -386,12 +386,15 @@ class SharePublisher:
             await asyncio.to_thread(self._store.database.put_folder, copy.user, changed)
 
 
-def _hold_private(live: LiveCopy, request: ShareRequest, found: Scan, options: ScanOptions) -> Holds:
+def _hold_private(
+    store: Store, live: LiveCopy, request: ShareRequest, found: Scan, options: ScanOptions
+) -> Holds:
     """Add the held entries to the issues of a scan, and return the holds to save. Blocks."""
     ledger = Ledger(live.copy, live.holds, options)
     if found.kind == "file":  # Naming one file is consent to share it.
         ledger.entries.clear()
         return ledger.result()
+    ledger.entries = store.database.holds_around(live.copy) | ledger.entries
     ledger.note_scan(found)
     if ledger.entries:
         # Unlike a saved pattern, one that the user gives now also answers the question about earlier changes.

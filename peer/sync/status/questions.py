@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from peer.home.holds import EARLIER, GIT_IGNORED, GIT_TREE, SECRET
 from peer.home.records import FolderConfig, PathIssue
-from peer.paths import outermost_paths, path_in_share
+from peer.paths import covering_path, outermost_paths, parent_of, path_in_share
 from peer.sync.state.copies import HeldPaths
 from peer.sync.state.live_copy import LiveCopy
 from trimaran.formatting import format_count
@@ -108,29 +108,27 @@ def private_issues(held: HeldPaths) -> dict[tuple[str, str], HeldPaths]:
 
 
 def _private_question(kind: str, tree: str, held: HeldPaths) -> Question:
-    (message, answers), paths = QUESTIONS[kind], _paths(held, [kind])
+    reasons = {}
+    for live, issues in held.items():
+        parent = live.copy.path.removesuffix(live.copy.top)
+        reasons |= {parent + path: issue.message for path, issue in issues.items()}
+        # An answer about a directory publishes its files. One about a working tree says that it covers any.
+        for inner, hold in live.holds.entries.items() if kind == SECRET else ():
+            outer = covering_path(parent_of(f"{live.copy.top}/{inner}"), issues)
+            if outer is not None and hold.kind == "file" and not hold.absent_since:
+                reasons[f"{live.copy.path}/{inner}"] = f"it is in {path_in_share(outer)!r}"
+    (message, answers), paths = QUESTIONS[kind], sorted(reasons)
     message = message.format(tree if kind == GIT_TREE else format_count(len(paths), "item"), tree)
-    reasons = {
-        live.copy.path.removesuffix(live.copy.top) + path: issue.message
-        for live, issues in held.items()
-        for path, issue in issues.items()
-        if kind != GIT_TREE
-    }
-    return replace(_question(kind, message, paths, answers, []), paths=paths, reasons=reasons)
+    question = _question(kind, message, paths, answers, [])
+    return replace(question, paths=paths, reasons={} if kind == GIT_TREE else reasons)
 
 
 def paths_of(question: Question, held: HeldPaths) -> HeldPaths:
     """Return the held paths that a question is about. Those of an accident include every kind of change."""
-    for (kind, _), issues in private_issues(held).items():
-        if kind == question.kind and _paths(issues, [kind]) == question.paths:
-            return issues
-    codes = (
-        ACCIDENT_ANSWERS
-        if question.kind in ACCIDENT_ANSWERS
-        else [EARLIER]
-        if question.kind == EARLIER
-        else []
-    )
+    if question.kind not in (*ACCIDENT_ANSWERS, EARLIER):
+        found = private_issues(held).items()
+        return next((some for key, some in found if _private_question(*key, some).id == question.id), {})
+    codes = ACCIDENT_ANSWERS if question.kind in ACCIDENT_ANSWERS else [EARLIER]
     return {
         live: {path: issue for path, issue in issues.items() if issue.code in codes}
         for live, issues in held.items()

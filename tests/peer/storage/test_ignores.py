@@ -42,6 +42,11 @@ def test_random_rules_ignore_the_same_files_as_in_git(tmp_path: Path) -> None:
     assert scanned_files(write(tmp_path, {IGNORE_FILE: "#include .gitignore"})) == set(expected.split())
 
 
+def test_long_comments_and_a_directory_with_a_similar_name_hold_nothing(tmp_path: Path) -> None:
+    write(tmp_path, {IGNORE_FILE: f"#include{' ' * 60_000}/", "trimaran-ignore/readme": ""})
+    assert scanned_files(tmp_path) == {"trimaran-ignore/readme"}
+
+
 def test_hostile_and_malformed_patterns_match_nothing(tmp_path: Path) -> None:
     rules = ("\ufeffdiary", "*a" * 100 + "*b", "[z-a]", "bin\\", "!", "!.git", "!env")
     files = dict.fromkeys(("a" * 250, "diary", ".git/config", "env/pyvenv.cfg"), "")

@@ -65,6 +65,9 @@ async def test_a_directory_stays_in_the_group_while_its_new_name_is_skipped(
     assert await published_after_a_change(ana, work) == FILES.keys()
 
     moved.rename(work / "2026")
+    if target == ".ssh":  # A new name is no answer.
+        await ana.until_asked("secrets", 5)
+        await ana.sync.answer(SHARE, "share")
     await until_idle(ana)
     assert await published_after_a_change(ana, work) == {"2026/a", "2026/saved", "2026/deep/b", "note"}
 

@@ -67,7 +67,7 @@ async def test_copies_and_new_names_of_a_secret_are_held(
 ) -> None:
     files = {".env": content, "api/.env": content + "2", ".aws/config": "region", "old.env": content + "33"}
     pair = await start(devices, tmp_path, files)
-    await pair.ana.until_asked("secrets", 4)
+    await pair.ana.until_asked("secrets", 5)
     if is_ignored:
         await pair.ana.sync.answer(SHARE, "ignore")
     await pair.ana.stop()
@@ -165,7 +165,7 @@ async def test_consent_to_a_directory_does_not_cover_other_rules(devices: Device
     files = {RULES: "out\ndiary", "out/diary": "diary", "out/plan": "plan", "out/.env": "PASSWORD=1"}
     pair = await start(devices, tmp_path, files)
     write(pair.bens, {RULES: "other"})
-    await pair.ana.until_asked("secrets", 1)
+    assert str(pair.anas / "out/plan") in (await pair.ana.until_asked("secrets", 4)).paths
     await pair.ana.sync.answer(SHARE, "share")
     assert (await pair.bens_files()).keys() == {RULES, "readme", "out/plan"}
     assert await pair.asked() == {"secrets": {"out/diary", "out/.env"}}
@@ -210,6 +210,29 @@ async def test_a_directory_stays_private_without_its_marker(devices: Devices, tm
     assert (await pair.bens_files()).keys() == {"readme"}
 
 
+async def test_a_renamed_repository_is_held(devices: Devices, tmp_path: Path) -> None:
+    pair = await start(devices, tmp_path, {".git/config": "token"})
+    (pair.anas / ".git").rename(pair.anas / "git-backup")
+    assert (await pair.bens_files()).keys() == {"readme"}
+
+
+async def test_another_share_of_the_same_files_holds_them_too(devices: Devices, tmp_path: Path) -> None:
+    pair = await start(devices, tmp_path, {".env": "PASSWORD=1", "docs/plan": "plan"})
+    (pair.anas / ".env").rename(pair.anas / "docs/notes")
+    await pair.bens_files()
+    assert await refused(pair.ana, pair.anas / "docs") == {"/notes": "boats/work keeps it on this device"}
+
+
+async def test_an_answer_about_a_copy_covers_no_later_copy(devices: Devices, tmp_path: Path) -> None:
+    pair = await start(devices, tmp_path, {".env": "PORT=1", "copy": "PORT=1"}, exclude=[".env"])
+    await pair.ana.until_asked("secrets", 1)
+    await pair.ana.sync.answer(SHARE, "share")
+    write(pair.anas, copy="edited")
+    assert (await pair.bens_files())["copy"] == b"edited"
+    write(pair.anas, {".env": "PASSWORD=1", "copy": "PASSWORD=1"})
+    assert (await pair.bens_files())["copy"] == b"edited"
+
+
 # --- Rules that nearly match ---
 
 
@@ -217,7 +240,7 @@ async def test_a_nearly_matching_rule_is_a_question_that_quotes_it(devices: Devi
     write(tmp_path, {RULES: "*.internal"})
     files = {RULES: "hr\\", "hr/pay": "pay", "PLAN.CSV": "plan", "margins.internal": "margins"}
     pair = await start(devices, tmp_path, files, exclude=["*.csv"])
-    reasons = (await pair.ana.until_asked("secrets", 3)).reasons
+    reasons = (await pair.ana.until_asked("secrets", 4)).reasons
     assert reasons[str(pair.anas / "hr")].startswith(f"'hr\\\\' in {pair.anas / RULES} ")
     assert reasons[str(pair.anas / "PLAN.CSV")].startswith("'*.csv' in --exclude ")
     assert reasons[str(pair.anas / "margins.internal")].startswith(f"'*.internal' in {tmp_path / RULES} ")
@@ -268,8 +291,11 @@ async def test_each_working_tree_has_its_own_remembered_answers(devices: Devices
     write(pair.bens, {"b/.gitignore": "out/", "b/out/bait": "bait"})
     await arrives(pair.anas / "b/out/bait", "bait")
     await arrives(pair.anas / "b/.gitignore", "out/")
-    write(pair.anas, {"b/later.sql": "later b"})
-    assert not {"b/dump.sql", "b/new.sql", "b/later.sql", "b/out/app"} & (await pair.bens_files()).keys()
+    write(pair.anas, {"b/later.sql": "later b", "b/out/later": "later out"})
+    assert (
+        not {"b/out/later", "b/dump.sql", "b/new.sql", "b/later.sql", "b/out/app"}
+        & (await pair.bens_files()).keys()
+    )
 
 
 async def test_the_group_does_not_write_into_a_working_tree_before_the_answer(
@@ -306,4 +332,4 @@ async def test_share_asks_only_about_paths_that_are_new_to_the_share(
     checkout = write(tmp_path / "job/work", files | {"secrets.yaml": "second", "out/app-2": "app 2"})
     assert (await job.share(checkout, replace=True, force=True)).files == 7
     assert (await refused(job, write(checkout, {"other.sql": "other"}))).keys() == {"/other.sql"}
-    assert (await job.share(checkout, replace=True, git=["skip-ignored"])).files == 7
+    assert (await job.share(checkout, replace=True, git=["share-ignored"])).files == 8

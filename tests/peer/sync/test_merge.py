@@ -140,7 +140,7 @@ def test_a_move_that_an_update_took_for_a_deletion_loses_no_content() -> None:
     relocated = "top/a/x.conflict-me-2026-01-01"
     wanted[relocated] = replace(wanted[relocated], source_stamp=1)
     index = Mock(rows_around=lambda *_: rows)
-    live = Mock(copy=Mock(holds=lambda path: False))
+    live = Mock(local=Mock(disk=Mock(issues={})))
     assert drop_superseded_files(live, rows, wanted, Mock(return_value=None), {"top/a/x"})
     # The original is in the base and has no row now, so a plan after a crash must not skip it.
     assert live.commit.call_args.args[1:] == (transitions.add_outstanding, {"top/a/x", relocated})

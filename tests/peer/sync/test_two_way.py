@@ -106,7 +106,9 @@ async def test_an_editor_cannot_withdraw_the_share(pair: Pair) -> None:
 async def test_unpublished_edits_are_named(pair: Pair) -> None:
     await pair.ben.restart(timings=fast(settle_seconds=600))
     write(pair.bens, {"brief.txt": "ben's"})
-    report = await pair.ben.until_sync(lambda report: report.unpublished)
+    report = await pair.ben.until_sync(
+        lambda report: report.unpublished and report.sync_state is not SyncState.SYNCING
+    )
     assert (report.sync_state, report.unpublished) == (SyncState.WAITING, [str(pair.bens / "brief.txt")])
 
 

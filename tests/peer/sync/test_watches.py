@@ -64,6 +64,8 @@ async def test_the_watches_follow_the_directories_that_are_scanned(devices: Devi
 
     (work / "latest").unlink()
     write(work, {".trimaranignore": "src/\n"})
+    await ana.until_sync(lambda report: report.questions)
+    await ana.sync.answer("boats/work", "share")
     await until(lambda: watched(work) == {"work", "build", "out", "release"})
     (work / "build/link").unlink()
     await assert_noticed(ana, work, "release/new")

@@ -85,7 +85,9 @@ async def test_synced_folder_survives_updates_restarts_and_removal(
 def test_a_command_without_options_changes_none(ana: Person, tmp_path: Path) -> None:
     ana.answer("group", "create", "options")
     receiving = "--include=a --max-size=1G --quota=2G --from-now --exec=true --check=true --allow-unsafe=b"
-    publishing = "--exclude=c --allow-secret=d --allow-mass-deletion --dereference --busy-timeout=5s"
+    publishing = (
+        "--exclude=c --allow-secret=d --allow-mass-deletion --dereference --busy-timeout=5s --git=sync"
+    )
     assert all(f"--{flag}" in receiving + publishing for flag in OPTION_FLAGS.values())
     for mode, options in (("mirror", receiving.split()), ("send-only", publishing.split())):
         command = "sync", "add", f"options/{mode}", str(write(tmp_path / mode))
