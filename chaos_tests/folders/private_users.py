@@ -65,9 +65,6 @@ class PrivateUsers(SecretKeepers):
         self._scan(device, path)
         return f"creates {show(device, path)}, and writes {reason}"
 
-    def create_broadly_ignored(self, device: Workstation) -> str:
-        return self.create_ignored(device, ("suffix", "directory"), is_exact=True)
-
     def create_excluded(self, device: Workstation) -> str:
         """Add the folder with `--exclude`, and let the shell complete the value."""
         if device.mode != "two-way":
@@ -144,18 +141,11 @@ class PrivateUsers(SecretKeepers):
     def rename_private(self, device: Workstation) -> str:
         return f"renames {self._transfer(device, os.rename)}"
 
-    def take_out_of_rule(self, device: Workstation) -> str:
-        """Copy or rename a file to a path that the rule for its suffix or directory does not match."""
-        operation = self._rng.choice((shutil.copy, os.rename))
-        return f"does a {operation.__name__} of {self._transfer(device, operation, leaves_rule=True)}"
-
-    def _transfer(
-        self, device: Workstation, operation: Callable[[Path, Path], object], *, leaves_rule: bool = False
-    ) -> str:
-        """Give a private file another path. Under a rule for its suffix or directory, it keeps both by default."""
+    def _transfer(self, device: Workstation, operation: Callable[[Path, Path], object]) -> str:
+        """Give a private file another path. It keeps an ignored suffix, because dropping that is how to share it."""
         with self._changing(device):
             source, target = self._pick_secret(device, "private"), self._tagged_path(device, "backup")
-            if self._scopes[source.read_bytes()] != "file" and not leaves_rule:
+            if self._scopes[source.read_bytes()] == "suffix":
                 target = source.with_stem(target.name)
             operation(source, target)
         return f"the private {show(device, source)} to {show(device, target)}"
@@ -236,5 +226,4 @@ PRIVATE_THEMES: Final[dict[str, tuple[PrivateAction, ...]]] = {
     "ignore-rules": (PrivateUsers.create_ignored, PrivateUsers.create_ignored, *_HAZARDS, *_RULE_CHANGES),
     "exclusions": (PrivateUsers.create_excluded, *_HAZARDS),
     "git-trees": (PrivateUsers.create_working_tree, *_HAZARDS, *_RULE_CHANGES),
-    "escapes": (PrivateUsers.create_broadly_ignored, PrivateUsers.take_out_of_rule),
 }

@@ -20,9 +20,6 @@ type TeamAction = Callable[[Team, Workstation], str]
 
 SECRET_THEMES: Final = (*PRIVATE_THEMES, *PURGE_THEMES)
 ACTIONS: Final[dict[str, tuple[TeamAction, ...]]] = {**THEMES, **PRIVATE_THEMES, **PURGE_THEMES}
-# The product publishes a file that its user takes out of an ignored directory, or gives a suffix that is not ignored.
-# The theme "escapes" does that, and so runs only on request.
-_DRAWN_SECRET_THEMES: Final = tuple(theme for theme in SECRET_THEMES if theme != "escapes")
 # The other themes keep a daemon from seeing a new secret, or lift exclusions, which is consent.
 _COMPANIONS: Final = ("outages", "outages", "accidents", "watch-limit")
 
@@ -30,5 +27,5 @@ _COMPANIONS: Final = ("outages", "outages", "accidents", "watch-limit")
 def choose_themes(seed: int, rng: random.Random) -> list[str]:
     """Return two or three themes. Every third seed is about secrets."""
     if seed % 3 == 2:
-        return [*rng.sample(_DRAWN_SECRET_THEMES, rng.choice((1, 2))), rng.choice(_COMPANIONS)]
+        return [*rng.sample(SECRET_THEMES, rng.choice((1, 2))), rng.choice(_COMPANIONS)]
     return rng.sample(sorted(THEMES), rng.choice((2, 2, 3)))

@@ -13,9 +13,10 @@ import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Final
 
-from peer.paths import parent_of
+from peer.paths import METADATA_FOLDER, parent_of
 from peer.storage.ignores import IGNORE_FILE
 from peer.sync.planning.losses import MASS_DELETION_FILES_MIN
 from state_machine import limits
@@ -71,13 +72,7 @@ class Episodes:
         await self._converge()
         self._trace.event(device.name, "restores the folder from a backup")
         device.kill()
-        # The folder keeps its inode, which a checkpoint cannot restore, and which the next seed's watcher compares.
-        discarded = device.folder.with_name("discarded")
-        discarded.mkdir()
-        for source, target in ((device.folder, discarded), (backup, device.folder)):
-            for entry in sorted(source.iterdir()):
-                entry.rename(target / entry.name)
-        shutil.rmtree(discarded)
+        _replace_entries(device.folder, backup)
         await device.start()
         self._disturb(device)
         await self._edit(colleague)
@@ -231,3 +226,21 @@ class Episodes:
         self._trace.note(device.name, "becomes two-way")
         device.mode = "two-way"
         await device.add_folder()
+
+
+def _replace_entries(directory: Path, source: Path) -> None:
+    """Replace the entries of a directory by those of `source`, which is left empty.
+
+    The directory and its metadata directory keep their inodes. A checkpoint cannot restore those, and the next seed's
+    daemon compares them.
+    """
+    for entry in sorted(directory.iterdir()):
+        if entry.name == METADATA_FOLDER and (source / entry.name).is_dir():
+            _replace_entries(entry, source / entry.name)
+            (source / entry.name).rmdir()
+        elif entry.is_dir():
+            shutil.rmtree(entry)
+        else:
+            entry.unlink()
+    for entry in sorted(source.iterdir()):
+        entry.rename(directory / entry.name)

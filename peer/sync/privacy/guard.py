@@ -17,6 +17,7 @@ from peer.storage.index import Row
 from peer.storage.secret_files import name_reason
 from peer.storage.store import Store
 from peer.storage.tree_walk import ScanOptions
+from peer.storage.withdrawn import WithdrawnContent
 from peer.sync.privacy.ledger import Ledger, derived_hold, size_mark
 from peer.sync.state.live_copy import LiveCopy
 from trimaran.system.entries import link_status
@@ -50,6 +51,7 @@ class PrivacyGuard:
             held = await live.in_thread(_find_copies, live, rows, options)
         group, share_id = live.copy.group, _target_share_id(live)
         withdrawn = await self._withdrawals.withdrawn_paths(group, share_id, rows)
+        current = await self._withdrawals.current(group, share_id)
         held |= dict.fromkeys(withdrawn, _WITHDRAWN)
         # Content that the share publishes anyway is no secret.
         if held and (manifest := await published()) is not None:
@@ -57,7 +59,6 @@ class PrivacyGuard:
             listed = await asyncio.to_thread(
                 contents.intersection, (file.file_hash for file in manifest.files)
             )
-            current = await self._withdrawals.current(group, share_id)
             listed -= await asyncio.to_thread(current.blocked_hashes, manifest)
             # An editor can list and readmit a hash without having its content, in order to get it from an old copy.
             served = await asyncio.to_thread(self._store.index.served_in_share, live.copy, listed)
@@ -71,7 +72,8 @@ class PrivacyGuard:
                     and not _is_at(manifest, path, rows[path])
                 )
             }
-        if agreed := _agreed_paths(live, withdrawn & held.keys(), options):
+        asked = {path: rows[path] for path in withdrawn & held.keys()}
+        if asked and (agreed := await asyncio.to_thread(_agreed_paths, live, asked, options, current)):
             contents = {rows[path].content for path in agreed}
             held = {path: hold for path, hold in held.items() if rows[path].content not in contents}
             # A `share` that holds another file publishes nothing, and so must not readmit anything.
@@ -117,17 +119,21 @@ def _target_share_id(live: LiveCopy) -> int:
     return 0 if live.copy.share_id in live.view.shares else live.copy.share_id
 
 
-def _agreed_paths(live: LiveCopy, withdrawn: Set[str], options: ScanOptions) -> list[str]:
-    """Return the files with withdrawn content that the user has agreed to publish, by an answer or in this command."""
-    if not withdrawn:
-        return []
+def _agreed_paths(
+    live: LiveCopy, files: Mapping[str, Row], options: ScanOptions, withdrawn: WithdrawnContent
+) -> list[str]:
+    """Return the files with withdrawn content that the user has agreed to publish, by an answer or in this command. Blocks."""
     ledger = Ledger(live.copy, live.holds, options)
 
-    def is_agreed(path: str) -> bool:
-        hold = ledger.entries.get(path, _WITHDRAWN)
-        return (hold.code == ALLOWED and hold.is_withdrawn) or ledger.is_answered(path, _WITHDRAWN)
+    def is_agreed(path: str, row: Row) -> bool:
+        hold, size_bytes = ledger.entries.get(path, _WITHDRAWN), row.signature.size_bytes
+        # An earlier attempt to publish the file has used up the answer, by readmitting the content.
+        is_answered = hold.is_withdrawn or not withdrawn.digests(row.content, size_bytes)
+        return (is_answered and hold.allows(size_bytes, row.signature.mtime_ns)) or ledger.is_answered(
+            path, _WITHDRAWN
+        )
 
-    return [path for path in withdrawn if is_agreed(path_in_share(path))]
+    return [path for path, row in files.items() if is_agreed(path_in_share(path), row)]
 
 
 def _find_copies(live: LiveCopy, rows: Mapping[str, Row], options: ScanOptions) -> dict[str, Hold]:
