@@ -47,16 +47,14 @@ class PrivateUsers(SecretKeepers):
         self._scan(device, path)
         return f"creates the secret {show(device, path)}"
 
-    def create_ignored(
-        self, device: Workstation, scopes: Sequence[Scope] = SCOPES, *, is_exact: bool = False
-    ) -> str:
+    def create_ignored(self, device: Workstation) -> str:
         self._get_ready(device)
         with self._changing(device):
-            place, scope = self._tagged_path(device, "Gehälter"), self._rng.choice(scopes)
+            place, scope = self._tagged_path(device, "Gehälter"), self._rng.choice(SCOPES)
             path, named = _private_path(place, scope)
             directory = self._rng.choice((device.folder, place.parent))
             line, file = _as_rule(named, directory, scope), directory / IGNORE_FILE
-            if not is_exact and self._rng.random() < 0.7:
+            if self._rng.random() < 0.7:
                 line = rule_files.spell(self._rng, line, directory)
                 file = self._rng.choice((file, file, file, directory / f"{IGNORE_FILE}.txt"))
             encoding = self._save_rules(file, [*rule_files.read_lines(file), line])
