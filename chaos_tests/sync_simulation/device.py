@@ -73,7 +73,7 @@ class Device:
         self.history_bytes: int | None = None
         self.edited_at = 0.0  # When the user last changed the folder.
         self.edited_paths: set[str] = set()
-        self.ignored: set[str] = set()  # The paths that the ignore file covers, or that are withheld.
+        self.ignored: set[str] = set()  # The paths that the ignore file covers, or that are held.
         self.edited_files: set[Entry] = set()
         self._interrupted_updates: set[int] = (
             set()

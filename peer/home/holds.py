@@ -55,8 +55,10 @@ class Hold(Struct, frozen=True, omit_defaults=True):
     absent_since: float = 0.0  # The Unix time since which it has been gone, or 0.
     # The user has answered "restore". The path stays held until it is replaced, in case a program writes to it.
     is_undone: bool = False
-    # The file has withdrawn content, which no saved option lets go. With `ALLOWED`, the user has since agreed to it.
-    is_withdrawn: bool = False
+    # The revision of the latest withdrawal of the file's content, or 0. No saved option lets such a file go. With
+    # `ALLOWED`, the user has agreed to it since that withdrawal.
+    withdrawal: int = 0
+    is_borrowed: bool = False  # Another working copy holds the entry, and the hold ends with that one's.
 
     @property
     def asks(self) -> bool:
@@ -117,7 +119,6 @@ class _StoredCopy(Struct):
     database_copies: tuple[tuple[int, int], ...] = ()
 
 
-holds_decoder: Final = msgspec.msgpack.Decoder(Holds)
 _stored_copy_decoder: Final = msgspec.msgpack.Decoder(_StoredCopy)
 
 

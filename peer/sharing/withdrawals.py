@@ -102,16 +102,6 @@ class Withdrawals:
             await self._load(group, share_id)
         return self._store.withdrawn_from(group, share_id)
 
-    async def withdrawn_paths(self, group: GroupKey, share_id: int, files: Mapping[str, Row]) -> set[str]:
-        """Return the paths of the hashed files whose content was ever withdrawn from a share. Raises `TrimaranError`."""
-        withdrawn = await self.current(group, share_id)
-        paths = (
-            path
-            for path, row in files.items()
-            if row.is_file and withdrawn.was_withdrawn(row.content, row.signature.size_bytes)
-        )
-        return await asyncio.to_thread(set, paths) if withdrawn.withdrawals else set()
-
     async def readmit(self, group: GroupKey, share_id: int, files: Mapping[str, Row]) -> None:
         """Let the content of these files be published and served in a share again. Raises `TrimaranError`.
 

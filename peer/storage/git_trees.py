@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import os
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 from peer.patterns import Patterns
-from peer.storage.ignores import GIT_IGNORE_FILE, read_lines
-from trimaran.errors import usage_error
+from peer.storage.ignores import GIT_IGNORE_FILE, Levels, deciding_rule, is_positive, read_lines, with_level
+from trimaran.errors import TrimaranError, usage_error
 from trimaran.system.paths import real_path
 
 SKIP_IGNORED: Final = "skip-ignored"
@@ -63,6 +64,22 @@ class GitChoices:
     def syncs(self, tree: str) -> bool:
         """Whether two-way sync may take in a tree."""
         return any(choice == SYNC and named in ("", tree) for choice, named in self._choices)
+
+
+def levels_above(folder: Path) -> Levels:
+    """Return the rules of the working tree around a folder. There are none if it ignores the folder or all its files."""
+    tree = next((parent for parent in folder.parents if os.path.lexists(parent / ".git")), None)
+    levels: Levels = ()
+    if tree is None:
+        return levels
+    with suppress(OSError, TrimaranError):  # Git too goes on without a file that it cannot read.
+        for directory in reversed([folder, *folder.parents][: len(folder.parts) - len(tree.parts) + 1]):
+            if is_positive(deciding_rule(levels, directory.as_posix(), is_folder=True)):
+                return ()
+            if directory != folder:
+                location = directory.as_posix().rstrip("/")
+                levels = with_level(levels, location, git_lines(location, is_root=directory == tree))
+    return () if is_positive(deciding_rule(levels, f"{folder.as_posix()}/\0", is_folder=False)) else levels
 
 
 def git_lines(directory: str, *, is_root: bool) -> tuple[str, ...]:

@@ -170,7 +170,7 @@ def read_bytes(path: str) -> bytes:
         return b""
     # Through a link, a member could change the rules unnoticed.
     if not stat.S_ISREG(status.st_mode) or status.st_size > FILE_BYTES_MAX:
-        raise usage_error(f"It must be a regular file of at most {FILE_BYTES_MAX >> 10} KiB.")
+        raise usage_error(f"{base_name(path)} must be a regular file of at most {FILE_BYTES_MAX >> 10} KiB.")
     return Path(path).read_bytes()
 
 

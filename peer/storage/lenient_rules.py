@@ -5,37 +5,44 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Sequence
 from functools import lru_cache
-from itertools import batched
+from itertools import batched, product
 from typing import Final
 
 from peer.paths import canonical_path, fold_case
 from peer.patterns import PATTERNS_MAX, compile_ignore_file, is_within_limits
+from trimaran.errors import usage_error
 from trimaran.values import exact_pattern
 
 _INVISIBLE: Final = re.compile("[\ufeff\u200b-\u200f\u2060\u00ad]")
 _QUOTES: Final = "\"'`\u2018\u2019\u201c\u201d\u201e"
 _BRACES: Final = re.compile(r"\{([^{},]*+,[^{}]*+)\}")
 _SEPARATOR: Final = re.compile(r"\\(?![\s\[\]#!])")  # A backslash that escapes nothing.
+_BACKUP_SUFFIX: Final = re.compile(
+    r"(?<=[^/])\.(bak|old|orig|tmp[\w.-]{0,32})$"
+)  # Also what an editor saves to first.
 _READINGS_MAX: Final = 32  # Of one line, because another member may have written it.
+_READINGS_PER_LINE: Final = 3  # On average.
 # A path that starts at the working directory, at the user's home or at a drive.
 _SHELL_START: Final = re.compile(r"(?:(?:\.\.?|~|[a-z]:)/)+")
 
 
 class LenientRules:
-    """The lenient readings of the rules in one directory, whose absolute path is `directory`."""
+    """The lenient readings of the rules in one directory, whose absolute path is `directory`. Raises `TrimaranError`."""
 
     def __init__(self, lines: Sequence[str], directory: str) -> None:
         self._lines = {
             reading: line for line in reversed(lines) for reading in _readings(line, fold_case(directory))
         }
+        if len(self._lines) > _READINGS_PER_LINE * len(lines) + PATTERNS_MAX:
+            raise usage_error("It has too many lists in braces.")
         readings = filter(is_within_limits, self._lines)
         self._batches = [compile_ignore_file(batch) for batch in batched(readings, PATTERNS_MAX)]
 
     def line_for(self, path: str, *, is_folder: bool) -> str | None:
         """Return the line that may be meant for a path below the directory, or None."""
         path = canonical_path(path)
-        for patterns in self._batches:
-            if (reading := patterns.rule_for(path, is_folder=is_folder)) is not None:
+        for patterns, name in product(self._batches, dict.fromkeys((path, _BACKUP_SUFFIX.sub("", path)))):
+            if (reading := patterns.rule_for(name, is_folder=is_folder)) is not None:
                 return self._lines[reading]
         return None
 

@@ -5,7 +5,7 @@ Such an entry is *suspect*, and waits for an answer. One of these matches it:
 - an ignore file or an exclusion, under a lenient reading;
 - an ignore file with nearly the right name, or one above the shared folder;
 - the rules of an earlier time;
-- the rules of a Git working tree inside the shared folder.
+- the rules of a Git working tree in or around the shared folder.
 
 As in the index, paths start with the name of the shared folder.
 """
@@ -23,7 +23,7 @@ from typing import Final, NamedTuple
 from peer.home.holds import GIT_IGNORED, GIT_TREE, SECRET, Hold, RuleSet
 from peer.home.records import PathIssue
 from peer.paths import base_name, conflict_original_path, parent_of, path_in_share
-from peer.patterns import is_within_limits
+from peer.patterns import PATTERNS_MAX, is_within_limits
 from peer.storage import git_trees
 from peer.storage.git_trees import GitChoices
 from peer.storage.ignores import (
@@ -40,6 +40,7 @@ from peer.storage.ignores import (
 from peer.storage.lenient_rules import LenientRules, cleaned, lenient_rules
 from trimaran.errors import TrimaranError
 from trimaran.structs import FrozenStruct
+from trimaran.system.entries import is_link
 from trimaran.text_files import NotTextError, decode_text
 
 # The name of an ignore file with a slip, a suffix from Notepad, or the marker of a conflict copy.
@@ -73,7 +74,7 @@ class _Context(NamedTuple):
     lenient: tuple[_Lenient, ...] = ()
     includes: frozenset[str] = frozenset()  # The files that a line seems to include, here and below.
     tree: str | None = None  # The root of the working tree, relative to the share.
-    git: Levels = ()
+    git: Levels = ()  # With absolute paths, because the tree may begin above the shared folder.
     is_ignored_by_git: bool = False  # The directory is shared nevertheless, and so is its new content.
     # For each of the former rule sets, the levels of the ignore files and those of Git.
     former: tuple[tuple[Levels, Levels], ...] = ()
@@ -108,7 +109,8 @@ class Suspicions:
         if self._exclude:
             root = self._root.as_posix()
             lenient.append(_Lenient(lenient_rules(self._exclude, root), _EXCLUDE, root))
-        return _Context(tuple(lenient), includes, former=former)
+        git = git_trees.levels_above(self._root)
+        return _Context(tuple(lenient), includes, "" if git else None, git, former=former)
 
     def enter(self, folder: str, names: Collection[str]) -> None:
         """Read the rules of a directory, which has entries with these names."""
@@ -122,19 +124,21 @@ class Suspicions:
         if rules.problem is None:
             self.rules[keys[0]] = rules.lines
         former = tuple(
-            (with_level(own, folder, old.get(keys[0], ())), with_level(git, folder, old.get(keys[1], ())))
+            (with_level(own, folder, old.get(keys[0], ())), with_level(git, location, old.get(keys[1], ())))
             for (own, git), old in zip(outer.former, self._options.former_rules, strict=True)
         )
         context = outer._replace(former=former, inherited=self._inherited.get(folder))
-        if ".git" in names:
+        # A repository is never synced, but its rules are, and they are meant for every member's files.
+        is_synced_tree = outer.tree is None and self._options.synced is not None and GIT_IGNORE_FILE in names
+        if ".git" in names or (is_synced_tree and f"{folder}/{GIT_IGNORE_FILE}" in self._options.in_share):
             context = context._replace(tree=relative, git=(), is_ignored_by_git=False)
-        elif _positive_rule(outer.git, folder, is_folder=True):
+        elif _positive_rule(outer.git, location, is_folder=True):
             context = context._replace(is_ignored_by_git=True)
         try:
             lines: tuple[str, ...] = ()
             if context.tree is not None:
-                lines = git_trees.git_lines(location, is_root=context.tree == relative)
-                context = context._replace(git=with_level(context.git, folder, lines))
+                lines = git_trees.git_lines(location, is_root=".git" in names)
+                context = context._replace(git=with_level(context.git, location, lines))
             if context.tree is None or self._choices.for_ignored(context.tree) == git_trees.SKIP_IGNORED:
                 self.rules[keys[1]] = lines
         except (OSError, TrimaranError) as error:
@@ -194,7 +198,11 @@ class Suspicions:
 
     def _git_rule(self, context: _Context, path: str, *, is_folder: bool) -> str | None:
         """Return the line with which Git ignores an entry, or None if there is none or the entry is exempt."""
-        rule = _positive_rule(context.git, path, is_folder=is_folder) if context.git else None
+        rule = (
+            _positive_rule(context.git, f"{self._parent}/{path}", is_folder=is_folder)
+            if context.git
+            else None
+        )
         if rule is None or self._ignores.is_overridden(path, is_folder=is_folder):
             return None
         # A member decides what the share has, and so must not override the user's choice.
@@ -227,8 +235,9 @@ class Suspicions:
         for own, git in context.former:
             if own != levels and (rule := _positive_rule(own, path, is_folder=is_folder)):
                 yield rule
-            rule = _positive_rule(git, path, is_folder=is_folder) if git != context.git else None
-            if rule and not _positive_rule(context.git, path, is_folder=is_folder):
+            location = f"{self._parent}/{path}"
+            rule = _positive_rule(git, location, is_folder=is_folder) if git != context.git else None
+            if rule and not _positive_rule(context.git, location, is_folder=is_folder):
                 yield rule
 
 
@@ -276,8 +285,8 @@ def _read_leniently(
     Raises `OSError` and `TrimaranError`.
     """
     # The real ignore file comes first, so that no number of others displaces it.
-    files = sorted(names, key=lambda name: (name != IGNORE_FILE, name))[:_FILES_MAX]
-    files = [name for name in files if not Path(f"{directory}/{name}").is_dir()]
+    files = sorted(names, key=lambda name: (name != IGNORE_FILE, name))
+    files = [name for name in files if _is_rule_file(directory, name)][:_FILES_MAX]
     lines = {name: _lenient_lines(read_bytes(f"{directory}/{name}")) for name in files}
     matches = (_INCLUDE.fullmatch(cleaned(line)) for some in lines.values() for line in some)
     named = dict.fromkeys((*sorted(includes), *(cleaned(match[1]) for match in matches if match)))
@@ -293,6 +302,12 @@ def _read_leniently(
     return found, includes
 
 
+def _is_rule_file(directory: str, name: str) -> bool:
+    """Whether an entry may be meant to have rules. A link is then an error, but only under the exact name."""
+    path = Path(f"{directory}/{name}")
+    return path.is_file() and (name == IGNORE_FILE or not is_link(path))
+
+
 @lru_cache(maxsize=256)
 def _lenient_lines(data: bytes) -> tuple[str, ...]:
     """Return a file's lines, and also each line decoded by itself, because several programs may have written them."""
@@ -301,4 +316,4 @@ def _lenient_lines(data: bytes) -> tuple[str, ...]:
     for part in (data, *(part for part in parts if b"\0" in data or not part.isascii())) if data else ():
         with suppress(NotTextError):
             lines += decode_text(part).splitlines()
-    return tuple(dict.fromkeys(filter(is_within_limits, lines)))
+    return tuple(dict.fromkeys(filter(is_within_limits, lines)))[: 2 * PATTERNS_MAX]

@@ -4,7 +4,8 @@ A symlink that stays inside the folder is shared as a link. Any other symlink is
 from an untrusted source could use links to publish the user's private files. With `dereference`, the link's
 target is shared instead, unless the link was downloaded from a group.
 
-The scanner also applies the ignore patterns, validates names, and finds the entries that may be private. A problem affects only its own
+The scanner also applies the ignore patterns, validates names, and finds the entries that may be private, with
+`Suspicions`. `Scan.kept` lists what must be remembered about them. A problem affects only its own
 path: sync publishes the rest, while a manual share stops with `raise_for_issues`.
 """
 

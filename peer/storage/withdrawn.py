@@ -109,9 +109,9 @@ class WithdrawnContent:
         """Return the digests under which content is withdrawn. Without any, it may be published."""
         return {match.digest for match in self._matches(file_hash, size_bytes) if not match.is_readmitted}
 
-    def was_withdrawn(self, file_hash: bytes, size_bytes: int) -> bool:
-        """Whether content was ever withdrawn. A readmission is one editor's word, and no other user's consent."""
-        return bool(self._matches(file_hash, size_bytes))
+    def latest_revision(self, file_hash: bytes, size_bytes: int) -> int:
+        """Return when content was last withdrawn, or 0. A readmission is one editor's word, and no other user's consent."""
+        return max((match.withdrawal.revision for match in self._matches(file_hash, size_bytes)), default=0)
 
     def files_in(self, manifest: Manifest) -> list[FileEntry]:
         """Return the files whose content is withdrawn, with or without enforcement."""

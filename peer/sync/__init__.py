@@ -10,6 +10,7 @@ function whose docstring says "Blocks" runs in a worker thread instead. These pa
     top_level           Creates the working copies of synced folders, and renames those of a group folder.
     scan                Finds local changes.
     private_paths       Keeps the group's changes from exposing secret, ignored or excluded files.
+    privacy             Decides which local entries may leave the device.
     state               Working copies, their settings and their scan results.
     planning            Pure rules: the planner, the next version, moves and divergent versions.
 

@@ -22,7 +22,7 @@ from peer.storage.updates.inspection import DiskInspector
 from peer.sync.change_log import log_paths, subject_of
 from peer.sync.planning import next_version
 from peer.sync.planning.moves import Moves, destination_of, detect_moves
-from peer.sync.private_paths import ignores_of
+from peer.sync.privacy.scan_options import ignores_of
 from peer.sync.state import transitions
 from peer.sync.state.live_copy import LiveCopy
 from peer.sync.state.local_state import Change

@@ -20,33 +20,24 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cluster.api import types as t
-from peer.home.holds import ALLOWED
 from peer.home.records import FolderConfig, PathIssue, WorkingCopy
-from peer.manifest import FolderEntry
 from peer.paths import (
-    PathsWhere,
     base_name,
     canonical_name,
     conflict_copy_path,
     fold_case,
-    outermost_paths,
     parent_of,
     path_in_share,
     with_ancestors,
 )
 from peer.patterns import DEFAULT_IGNORES, SECRETS, Patterns
-from peer.storage.ignores import Ignores, is_rule_file
-from peer.storage.index import ContentScope, Row
 from peer.storage.plan import PathStep, Plan, Selector
-from peer.storage.secret_files import ENCRYPTED_SUFFIX, has_key_suffix, secret_folder_markers, secret_reason
+from peer.storage.secret_files import has_key_suffix, secret_folder_markers, secret_reason
 from peer.storage.store import Store
-from peer.storage.tree_walk import ScanOptions, scan
+from peer.storage.tree_walk import ScanOptions
 from peer.storage.unsafe_paths import first_unsafe_path
 from peer.sync import errors
-from peer.sync.privacy.ledger import Ledger
-from peer.sync.state import folder_settings
-from peer.sync.state.live_copy import LiveCopy
+from peer.sync.privacy.scan_options import ignores_of, saved_scan_options
 from trimaran.errors import DeniedError, TrimaranError
 from trimaran.system.entries import link_status, list_folder, scan_folder
 from trimaran.system.paths import real_path
@@ -55,8 +46,7 @@ from trimaran.values import exact_pattern
 _IN_THE_WAY: Final = PathIssue(
     "name-clash", "a secret, ignored or excluded local entry is in its way; move that out of the folder"
 )
-_IGNORED_HERE: Final = PathIssue("ignored", "the group's version would replace an ignored local entry")
-DATABASE_COPIES_MAX: Final = 64
+IGNORED_HERE: Final = PathIssue("ignored", "the group's version would replace an ignored local entry")
 # Stands for a name that no pattern mentions. No file can have it.
 _UNRELATED_NAME: Final = "\0"
 
@@ -141,7 +131,7 @@ class PrivatePaths:
                 if on_disk is None or self._exposes(step, on_disk, plan.conflict_label):
                     blocked[step.path] = _IN_THE_WAY
                 elif step.is_conflict and (ignores.covers(on_disk) or any(ignores.private_paths(on_disk))):
-                    blocked[step.path] = _IGNORED_HERE
+                    blocked[step.path] = IGNORED_HERE
             except FileNotFoundError, NotADirectoryError:
                 continue  # The entry is gone, which the updater will notice.
             except PermissionError:
@@ -285,109 +275,9 @@ def _with_name(path: str, name: str) -> str:
     return f"{folder}{slash}{name}"
 
 
-def scan_options(
-    store: Store,
-    copy: WorkingCopy,
-    own: FolderConfig,
-    folder: FolderConfig | None,
-    version: t.FileView | None,
-) -> ScanOptions:
-    """Combine a working copy's own settings with those of the group folder that it may be in. Blocks.
-
-    `version` is the one that the files are about to change.
-    """
-    exclude, holds = own.exclude, store.database.holds(copy)
-    if folder is not None and folder.is_group_folder:
-        exclude += _exclusions_in_share(folder)
-
-    def is_in_share(path: str) -> bool:
-        manifest = store.manifest(version.manifest_id) if version is not None else None
-        entries = manifest.subtree(path_in_share(path)) if manifest is not None else ()
-        return any(not isinstance(entry, FolderEntry) for entry in entries)
-
-    def is_synced(directory: str) -> bool:
-        return any(row.is_file for row in store.index.rows_around(copy, [directory]).values())
-
-    def is_allowed(path: str) -> bool:
-        hold = holds.entries.get(path_in_share(path))
-        return hold is not None and hold.code == ALLOWED
-
-    return ScanOptions(
-        exclude=exclude,
-        allow_secrets=own.allow_secrets,
-        dereference=own.dereference,
-        received_links=store.index.received_links() if own.dereference else (),
-        git=own.git,
-        former_rules=tuple(filter(None, (*holds.former_rules, holds.rules))),
-        allowed=PathsWhere(is_allowed),
-        in_share=PathsWhere(is_in_share),
-        synced=PathsWhere(is_synced) if folder is not None and folder.is_two_way else None,
-    )
-
-
-def saved_scan_options(store: Store, copy: WorkingCopy, folder: FolderConfig | None) -> ScanOptions:
-    """Return the options with which a working copy is scanned. Blocks."""
-    return scan_options(
-        store, copy, folder_settings.for_copy(store.database, copy, folder), folder, copy.base
-    )
-
-
-def remember_rules(store: Store, live: LiveCopy, changed: Iterable[str]) -> None:
-    """Record what is ignored, before the group's files or the web UI change these paths. Blocks. Raises `OSError`.
-
-    A working copy that does not publish has no scan that would do so.
-    """
-    copy = live.copy
-    directories = outermost_paths({parent_of(path) for path in changed if is_rule_file(path)} - {""})
-    if not any(os.path.lexists(copy.parent / directory) for directory in directories):
-        return
-    options = replace(saved_scan_options(store, copy, live.synced_folder), defers_key_search=True)
-    ledger = Ledger(copy, live.holds, options)
-    with suppress(TrimaranError):  # Nothing in such a folder can be published.
-        found = scan(Path(copy.path), options, directories)
-        found.kept = {path: hold for path, hold in found.kept.items() if path not in found.issues}
-        ledger.note_scan(found)
-    live.save_holds(ledger.result())
-
-
-def allow_database_copies(live: LiveCopy, paths: Iterable[str]) -> None:
-    """Let the password databases among these conflict copies be published. Blocks. Raises `OSError`."""
-    if identities := database_identities(live.copy, paths):
-        latest = (*live.holds.database_copies, *identities)[-DATABASE_COPIES_MAX:]
-        live.save_holds(replace(live.holds, database_copies=latest))
-
-
-def _exclusions_in_share(folder: FolderConfig) -> tuple[str, ...]:
-    # A group folder's patterns with a slash do not start at the share. The selector applies them.
-    return tuple(
-        pattern for pattern in folder.exclude if folder.is_single_share or "/" not in pattern.rstrip("/")
-    )
-
-
-def ignores_of(copy: WorkingCopy, folder: FolderConfig | None) -> Ignores:
-    exclude = _exclusions_in_share(folder) if folder else ()
-    return Ignores(Path(copy.path), exclude=exclude)
-
-
 def private_paths_of(store: Store, copy: WorkingCopy, folder: FolderConfig) -> PrivatePaths:
     """Return the checks for the entries that a synced working copy does not publish. Blocks."""
     return PrivatePaths(copy, folder, saved_scan_options(store, copy, folder))
-
-
-def is_shared(row: Row | None) -> bool:
-    """Whether a row is that of a file that has been synced with the group."""
-    return row is not None and row.is_file and row.scope is ContentScope.GROUP
-
-
-def database_identities(copy: WorkingCopy, paths: Iterable[str]) -> list[tuple[int, int]]:
-    """Return the inode and mtime of each password database among these paths. A rename changes neither. Blocks."""
-    identities = []
-    for path in paths:
-        if path.endswith(ENCRYPTED_SUFFIX):
-            with suppress(OSError):
-                status = link_status(copy.parent / path)
-                identities.append((status.st_ino, status.st_mtime_ns))
-    return identities
 
 
 def require_safe_name(copy: WorkingCopy, folder: FolderConfig) -> None:

@@ -28,7 +28,7 @@ from peer.storage.plan import FOLDER_ROW, Selector, TargetEntry, target_entries
 from peer.storage.store import Store
 from peer.storage.tree_walk import ScannedFile, scan
 from peer.sync.planning.situation import Adopt, Rewind, Situation
-from peer.sync.private_paths import saved_scan_options
+from peer.sync.privacy.scan_options import saved_scan_options
 from peer.sync.publish.hashing import Hashing
 from peer.sync.scan.scanner import Scanner
 from peer.sync.state import transitions

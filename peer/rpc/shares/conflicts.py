@@ -16,7 +16,8 @@ from peer.rpc.shares.new_paths import check_new_path
 from peer.storage.index import Signature
 from peer.storage.trash import Trash
 from peer.sync.change_log import subject_of
-from peer.sync.private_paths import allow_database_copies, is_shared, remember_rules
+from peer.sync.privacy.databases import allow_database_copies, is_shared
+from peer.sync.privacy.scan_options import remember_rules
 from peer.sync.state.live_copy import LiveCopy
 from state_machine.schema.timestamps import rfc3339
 from trimaran.errors import DeniedError, NotFoundError

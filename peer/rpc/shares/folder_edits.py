@@ -19,7 +19,8 @@ from peer.storage.access_rules import AccessRules, set_file_access
 from peer.storage.store import Store
 from peer.storage.trash import Trash, make_trash
 from peer.storage.unsafe_paths import reject_homes
-from peer.sync.private_paths import private_paths_of, remember_rules
+from peer.sync.privacy.scan_options import remember_rules
+from peer.sync.private_paths import private_paths_of
 from peer.sync.state import metadata
 from peer.sync.state.live_copy import LiveCopy
 from trimaran.errors import (

@@ -21,7 +21,7 @@ from peer.storage.trash import ID_CHARS, Trash, location, may_hold_links
 from peer.storage.unsafe_paths import first_unsafe_new_path, has_unsafe_name
 from peer.sync.change_log import log_paths
 from peer.sync.planning.deletions import Fingerprint, pair_moved
-from peer.sync.private_paths import remember_rules
+from peer.sync.privacy.scan_options import remember_rules
 from state_machine import commands as c
 from state_machine.schema.timestamps import rfc3339
 from trimaran import reports as r

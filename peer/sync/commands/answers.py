@@ -75,6 +75,7 @@ class Answers:
             elif kind == EARLIER:
                 await live.in_thread(_allow_earlier_changes, live, paths)
             else:
+                assert kind in ACCIDENT_ANSWERS, kind
                 live.apply(transitions.confirm_changes, paths)
                 live.apply(transitions.accept_published_losses)
                 await self._copies.save(live)
@@ -107,7 +108,7 @@ def _allow(live: LiveCopy, paths: list[str]) -> list[str]:
             is_folder[inner] = stat.S_ISDIR(status.st_mode)
             if secret_reason(location, status, Patterns(()), inner, is_link=is_link(location)):
                 secrets.append(path)
-        ledger.record(inner, Hold(ALLOWED, is_withdrawn=live.holds.entries.get(inner, Hold("")).is_withdrawn))
+        ledger.record(inner, Hold(ALLOWED, withdrawal=live.holds.entries.get(inner, Hold("")).withdrawal))
     live.save_holds(without_rules_for(ledger.result(), is_folder))
     return secrets
 

@@ -16,7 +16,7 @@ from peer.storage.updates.inspection import DiskInspector
 from peer.storage.updates.updater import Updater
 from peer.sync import errors
 from peer.sync.change_log import log_paths, subject_of
-from peer.sync.private_paths import remember_rules
+from peer.sync.privacy.scan_options import remember_rules
 from peer.sync.scan.scanner import Scanner
 from peer.sync.state import metadata, transitions
 from peer.sync.state.live_copy import LiveCopy

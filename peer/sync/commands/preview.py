@@ -13,18 +13,18 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from cluster.api import types as t
-from peer.home.holds import EARLIER, GIT_IGNORED, GIT_TREE
+from peer.home.holds import GIT_IGNORED, GIT_TREE
 from peer.home.records import FolderConfig, Selection, WorkingCopy
 from peer.manifest import FileEntry, Manifest
 from peer.paths import PathsWhere, path_in_share, with_ancestors
-from peer.patterns import Patterns
 from peer.storage.index import ContentScope, FileStatus, Row
 from peer.storage.plan import FOLDER_ROW, Selector
 from peer.storage.store import Store, open_in_copy
 from peer.storage.threads import OnRead
 from peer.storage.tree_walk import Scan, ScannedFile, ScanOptions, scan
+from peer.sync.privacy.databases import is_shared
 from peer.sync.privacy.ledger import Ledger
-from peer.sync.private_paths import is_shared, scan_options
+from peer.sync.privacy.scan_options import scan_options
 from peer.sync.scan.differences import differences_from_rows
 from peer.sync.state.local_state import Change
 from peer.sync.status.questions import QUESTIONS
@@ -103,17 +103,10 @@ class Previewer:
         self, found: Scan, options: ScanOptions, changes: dict[str, Change], rows: dict[str, Row]
     ) -> set[str]:
         """Return the changes that a saved hold covers, although the scan has passed them."""
-        ledger = Ledger(self.copy, self.store.database.holds(self.copy), options)
+        ledger = Ledger(self.copy, self.store.database.holds.of(self.copy), options)
+        ledger.include(self.store.database.holds.around(self.copy))
         ledger.note_scan(found)
-        if (
-            self.is_share
-        ):  # The patterns that `share` is given also answer the question about earlier changes.
-            allowed = Patterns(self.allowed_now)
-            ledger.entries = {
-                path: hold
-                for path, hold in ledger.entries.items()
-                if hold.code != EARLIER or not allowed.match(path, is_folder=hold.kind == "folder")
-            }
+        ledger.release_earlier_changes(self.allowed_now if self.is_share else ())
         present = {path: change for path, change in changes.items() if change is not None}
         return set(ledger.held_changes(present | dict.fromkeys(found.folders[1:], FOLDER_ROW), rows))
 

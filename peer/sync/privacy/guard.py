@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import Awaitable, Callable, Mapping, Set
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, NamedTuple
 
 from peer.home.holds import ALLOWED, EARLIER, SECRET, Hold
 from peer.home.records import PathIssue
@@ -26,90 +26,90 @@ type GetManifest = Callable[[], Awaitable[Manifest | None]]
 
 # People create a secret's file by copying such a template, so the two have the same content at first.
 _TEMPLATE: Final = re.compile(r"example|sample|template|default|\bdist\b", re.IGNORECASE)
-_WITHDRAWN: Final = Hold(SECRET, "its content was withdrawn from the share", is_withdrawn=True)
+_WITHDRAWN_REASON: Final = "its content was withdrawn from the share"
+
+
+class Verdict(NamedTuple):
+    held: dict[str, PathIssue]  # The files that must not be published.
+    readmitted: dict[str, Row]  # The withdrawn files to which the user has agreed. Pass them to `readmit`.
 
 
 @dataclass(eq=False)
 class PrivacyGuard:
+    """Its methods raise `OSError` and `TrimaranError`."""
+
     _store: Store
     _withdrawals: Withdrawals
 
-    async def hold(
-        self,
-        live: LiveCopy,
-        rows: Mapping[str, Row],
-        options: ScanOptions,
-        published: GetManifest,
-    ) -> dict[str, PathIssue]:
-        """Record and return those of the hashed `rows` that must not be published. Raises `OSError` and `TrimaranError`.
+    async def check(
+        self, live: LiveCopy, rows: Mapping[str, Row], options: ScanOptions, published: GetManifest
+    ) -> Verdict:
+        """Record which of the hashed `rows` must not be published. The next scan reports them as issues.
 
-        `published` returns the version that is being changed. The next scan reports the held paths as issues. Withdrawn
-        content to which the user has agreed is readmitted.
+        `published` returns the version that is being changed.
         """
-        held: dict[str, Hold] = {}
-        if live.holds.entries:
-            held = await live.in_thread(_find_copies, live, rows, options)
-        group, share_id = live.copy.group, _target_share_id(live)
-        withdrawn = await self._withdrawals.withdrawn_paths(group, share_id, rows)
-        current = await self._withdrawals.current(group, share_id)
-        held |= dict.fromkeys(withdrawn, _WITHDRAWN)
-        # Content that the share publishes anyway is no secret.
+        held = await live.in_thread(_find_copies, live, rows, options) if live.holds.entries else {}
+        withdrawn = await self._withdrawals.current(live.copy.group, _target_share_id(live))
+        if withdrawn.withdrawals:
+            held |= await asyncio.to_thread(_find_withdrawn, rows, withdrawn)
         if held and (manifest := await published()) is not None:
-            contents = {rows[path].content for path in held}
-            listed = await asyncio.to_thread(
-                contents.intersection, (file.file_hash for file in manifest.files)
-            )
-            listed -= await asyncio.to_thread(current.blocked_hashes, manifest)
-            # An editor can list and readmit a hash without having its content, in order to get it from an old copy.
-            served = await asyncio.to_thread(self._store.index.served_in_share, live.copy, listed)
-            held = {
-                path: hold
-                for path, hold in held.items()
-                if rows[path].content not in listed
-                or (
-                    hold.is_withdrawn
-                    and rows[path].content not in served
-                    and not _is_at(manifest, path, rows[path])
-                )
-            }
-        asked = {path: rows[path] for path in withdrawn & held.keys()}
-        if asked and (agreed := await asyncio.to_thread(_agreed_paths, live, asked, options, current)):
-            contents = {rows[path].content for path in agreed}
-            held = {path: hold for path, hold in held.items() if rows[path].content not in contents}
-            # A `share` that holds another file publishes nothing, and so must not readmit anything.
-            if held and live.copy.request is not None:
-                return await self._save(live, rows, options, held, passed=set())
-            await self._withdrawals.readmit(group, share_id, {path: rows[path] for path in agreed})
-        return await self._save(live, rows, options, held, passed=rows.keys() - held.keys())
+            held = await asyncio.to_thread(self._without_published, live, rows, held, manifest, withdrawn)
+        agreed = await asyncio.to_thread(_agreed_files, live, rows, held, options) if held else {}
+        contents = {row.content for row in agreed.values()}
+        held = {path: hold for path, hold in held.items() if rows[path].content not in contents}
+        await live.in_thread(_save, live, rows, options, held)
+        return Verdict({path: hold.issue for path, hold in held.items()}, agreed)
 
-    async def _save(
+    async def readmit(self, live: LiveCopy, files: Mapping[str, Row]) -> None:
+        """Let the group serve withdrawn content again, just before it is published."""
+        if files:
+            await self._withdrawals.readmit(live.copy.group, _target_share_id(live), files)
+            await live.in_thread(_allow, live, files)
+
+    def _without_published(
         self,
         live: LiveCopy,
         rows: Mapping[str, Row],
-        options: ScanOptions,
         held: dict[str, Hold],
-        passed: Set[str],
-    ) -> dict[str, PathIssue]:
-        """Record the `held` files. An agreement to one of the `passed` files does not cover a later withdrawal."""
+        manifest: Manifest,
+        withdrawn: WithdrawnContent,
+    ) -> dict[str, Hold]:
+        """Drop the files whose content the share publishes anyway. Blocks."""
+        listed = {rows[path].content for path in held}.intersection(file.file_hash for file in manifest.files)
+        listed -= withdrawn.blocked_hashes(manifest)
+        served = self._store.index.served_in_share(live.copy, listed)
 
-        def save() -> None:
-            ledger = Ledger(live.copy, live.holds, options)
-            for path, hold in live.holds.entries.items():
-                if hold.is_withdrawn and f"{live.copy.top}/{path}".rstrip("/") in passed:
-                    ledger.record(path, Hold(ALLOWED))
-            for path, hold in held.items():
-                ledger.record(path_in_share(path), hold)
-                ledger.add_content(path_in_share(path), rows[path].content)
-            live.local.unreported.update(held)
-            live.save_holds(ledger.result())  # This also fails if an earlier scan could not save its result.
-
-        await live.in_thread(save)
-        return {path: hold.issue for path, hold in held.items()}
+        # An editor can list and readmit a withdrawn hash without having its content, in order to get it from an old copy.
+        return {
+            path: hold
+            for path, hold in held.items()
+            if rows[path].content not in (served if hold.withdrawal else listed)
+        }
 
 
-def _is_at(manifest: Manifest, path: str, row: Row) -> bool:
-    file = manifest.find(path_in_share(path))
-    return file is not None and file.file_hash == row.content
+def _save(live: LiveCopy, rows: Mapping[str, Row], options: ScanOptions, held: Mapping[str, Hold]) -> None:
+    ledger = Ledger(live.copy, live.holds, options)
+    for path, hold in held.items():
+        ledger.record(path_in_share(path), hold)
+        ledger.add_content(path_in_share(path), rows[path].content)
+    live.local.unreported.update(held)
+    live.save_holds(ledger.result())  # This also fails if an earlier scan could not save its result.
+
+
+def _allow(live: LiveCopy, paths: Iterable[str]) -> None:
+    """End the holds of readmitted files, to which an option may have agreed in place of an answer. Blocks."""
+    ledger = Ledger(live.copy, live.holds, ScanOptions())
+    for path in ledger.entries.keys() & map(path_in_share, paths):
+        ledger.record(path, Hold(ALLOWED, withdrawal=ledger.entries[path].withdrawal))
+    live.save_holds(ledger.result())
+
+
+def _find_withdrawn(rows: Mapping[str, Row], withdrawn: WithdrawnContent) -> dict[str, Hold]:
+    return {
+        path: Hold(SECRET, _WITHDRAWN_REASON, withdrawal=revision)
+        for path, row in rows.items()
+        if row.is_file and (revision := withdrawn.latest_revision(row.content, row.signature.size_bytes))
+    }
 
 
 def _target_share_id(live: LiveCopy) -> int:
@@ -119,21 +119,19 @@ def _target_share_id(live: LiveCopy) -> int:
     return 0 if live.copy.share_id in live.view.shares else live.copy.share_id
 
 
-def _agreed_paths(
-    live: LiveCopy, files: Mapping[str, Row], options: ScanOptions, withdrawn: WithdrawnContent
-) -> list[str]:
+def _agreed_files(
+    live: LiveCopy, rows: Mapping[str, Row], held: Mapping[str, Hold], options: ScanOptions
+) -> dict[str, Row]:
     """Return the files with withdrawn content that the user has agreed to publish, by an answer or in this command. Blocks."""
-    ledger = Ledger(live.copy, live.holds, options)
-
-    def is_agreed(path: str, row: Row) -> bool:
-        hold, size_bytes = ledger.entries.get(path, _WITHDRAWN), row.signature.size_bytes
-        # An earlier attempt to publish the file has used up the answer, by readmitting the content.
-        is_answered = hold.is_withdrawn or not withdrawn.digests(row.content, size_bytes)
-        return (is_answered and hold.allows(size_bytes, row.signature.mtime_ns)) or ledger.is_answered(
-            path, _WITHDRAWN
+    ledger, agreed = Ledger(live.copy, live.holds, options), {}
+    for path, hold in held.items():
+        signature, known = rows[path].signature, ledger.entries.get(path_in_share(path), hold)
+        has_answer = known.withdrawal == hold.withdrawal and known.allows(
+            signature.size_bytes, signature.mtime_ns
         )
-
-    return [path for path, row in files.items() if is_agreed(path_in_share(path), row)]
+        if hold.withdrawal and (has_answer or ledger.is_answered(path_in_share(path), hold)):
+            agreed[path] = rows[path]
+    return agreed
 
 
 def _find_copies(live: LiveCopy, rows: Mapping[str, Row], options: ScanOptions) -> dict[str, Hold]:
@@ -143,12 +141,16 @@ def _find_copies(live: LiveCopy, rows: Mapping[str, Row], options: ScanOptions) 
         path_in_share(path): row for path, row in rows.items() if row.is_file and row.signature.size_bytes
     }
     sizes = {row.signature.size_bytes for row in files.values()}
+    for directory in (
+        [path for path, hold in ledger.entries.items() if hold.kind == "folder"] if files else ()
+    ):
+        ledger.record_inside(directory)  # No event reports a change in a directory that no scan enters.
     by_content: dict[bytes, list[str]] = {}
     for source, hold in list(ledger.entries.items()):
         if hold.kind != "file" or hold.code == ALLOWED or hold.is_undone or ledger.is_answered(source, hold):
             continue
         if hold.code == SECRET or hold.size_bytes in sizes:
-            ledger.record(source, hold)  # No event reports a change inside a held directory.
+            ledger.record(source, hold)
         if ledger.entries[source].size_bytes in sizes:
             ledger.hash(source)
         for content in ledger.entries[source].contents:
@@ -159,7 +161,7 @@ def _find_copies(live: LiveCopy, rows: Mapping[str, Row], options: ScanOptions) 
         sources = by_content.get(row.content) or by_content.get(size_mark(row.signature.size_bytes), [])
         for source in sources:
             origin = ledger.entries[source]
-            if not _may_be_copy(f"{live.copy.path}/{path}".rstrip("/"), source, origin):
+            if not _may_be_copy(live.copy.path, path, source, origin, row.content):
                 continue
             hold = derived_hold(origin, f"it has the content of {source!r}, which stays on this device")
             if ledger.is_answered(path, hold) or ledger.entries.get(path, hold).allows(
@@ -173,12 +175,15 @@ def _find_copies(live: LiveCopy, rows: Mapping[str, Row], options: ScanOptions) 
     return {path: hold for path, hold in held.items() if rows[path].content not in allowed}
 
 
-def _may_be_copy(location: str, source: str, hold: Hold) -> bool:
-    """Whether a file may have its content from a held one, and not the reverse, as a source has from its build."""
+def _may_be_copy(root: str, path: str, source: str, hold: Hold, content: bytes) -> bool:
+    """Whether a file may have its content from a held one, and not the reverse, as a build has from its source."""
     is_private = hold.code in (SECRET, EARLIER) or bool(name_reason(source))
-    if is_private and not _TEMPLATE.search(base_name(location)):
+    if is_private and not _TEMPLATE.search(base_name(path)):
         return True
     try:
-        return link_status(location).st_ctime_ns > hold.since_ns
+        changed_ns = link_status(f"{root}/{path}".rstrip("/")).st_ctime_ns
+        is_present = hold.is_hashed and not hold.absent_since and hold.contents[-1] == content
+        source_ns = link_status(f"{root}/{source}").st_ctime_ns if is_present else 0
     except OSError:
         return True
+    return changed_ns > hold.since_ns and changed_ns >= source_ns

@@ -9,8 +9,9 @@ from __future__ import annotations
 import os
 import stat
 import time
-from collections.abc import Callable, Collection, Container, Iterable, Mapping
+from collections.abc import Callable, Collection, Container, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from functools import cached_property
 from itertools import islice
 from pathlib import Path
 from typing import Final
@@ -41,6 +42,7 @@ from peer.sync.state.local_state import Change
 from trimaran.chunks import chunk_file
 from trimaran.system.entries import birth_time_ns, link_status
 from trimaran.system.files import open_regular_file
+from trimaran.system.mounts import mount_points
 
 ABSENT_SECONDS_MAX: Final = 86_400.0
 HASHED_BYTES_MAX: Final = 1 << 20  # A larger file is hashed only once another file has its size.
@@ -78,14 +80,21 @@ class Ledger:
         for path, hold in found.kept.items():
             inner = path_in_share(path)
             known = self.entries.get(inner)
+            if f"{root}/{inner}" in self._mount_points:
+                continue
             if hold.code == ALLOWED:  # This device overrides the rule that had kept a directory back.
                 if known is not None and known.code not in (EARLIER, ALLOWED):
                     self.release([path])
             elif known is not None and known.asks and (known.code == EARLIER or not hold.asks):
-                self.record(inner, known)
+                self.record(inner, replace(known, tree=hold.tree or known.tree))
             else:
                 self.record(inner, hold)
-                self._record_inside(inner, hold, is_asked=path in found.issues)
+                self.record_inside(inner, is_asked=path in found.issues)
+
+    @cached_property
+    def _mount_points(self) -> Container[str]:
+        """A mount can hang, which may be why the user has excluded it."""
+        return mount_points(self._copy.path)
 
     def _note_withheld(self) -> None:
         """Hold the paths that a release up to 1.2 has listed in the folder, because a member had removed their rule."""
@@ -95,18 +104,29 @@ class Ledger:
                 if os.path.lexists(f"{self._copy.path}/{path}"):
                     self.record(path, Hold(SECRET, "it was ignored until the group changed the rules"))
 
-    def _record_inside(self, directory: str, hold: Hold, *, is_asked: bool) -> None:
+    def record_inside(self, directory: str, *, is_asked: bool = False) -> None:
         """Record the files of a directory that is kept back, which no scan enters, so that their copies are recognized."""
-        if self.entries[directory].kind != "folder" or hold.code == GIT_TREE:
+        hold = self.entries[directory]
+        if hold.kind != "folder" or hold.absent_since or hold.code in (GIT_TREE, EARLIER, ALLOWED):
             return
         is_private = is_asked or (hold.asks and name_reason(directory, is_folder=True))
         if not is_private and (len(self.entries) > ENTRIES_MAX or _is_generated(directory, hold)):
             return
         root = Path(self._copy.path)
-        files = (parent / name for parent, _, names in (root / directory).walk() for name in names)
-        for file in islice(files, INNER_FILES_MAX):
+
+        def files() -> Iterator[Path]:
+            for parent, folders, names in islice((root / directory).walk(), INNER_FILES_MAX):
+                folders[:] = [
+                    name for name in folders if (parent / name).as_posix() not in self._mount_points
+                ]
+                yield from (parent / name for name in names)
+
+        for file in islice(files(), INNER_FILES_MAX):
             if is_utf8(path := file.relative_to(root).as_posix()):
-                self.record(path, hold)
+                if path not in self.entries:
+                    self.entries[path] = Hold(hold.code, since_ns=hold.since_ns, is_borrowed=hold.is_borrowed)
+                known = self.entries[path]
+                self.record(path, known if known.asks and not hold.asks else hold)
 
     def record(self, path: str, hold: Hold) -> None:
         """Hold a path of the share, with the state that it has now. The earlier contents stay known."""
@@ -118,7 +138,7 @@ class Ledger:
             reason=hold.reason,
             tree=hold.tree,
             kind=hold.kind,
-            is_withdrawn=hold.is_withdrawn,
+            withdrawal=hold.withdrawal,
         )
         location = f"{self._copy.path}/{parent_of(path) if hold.kind == 'entries' else path}".rstrip("/")
         try:
@@ -163,6 +183,22 @@ class Ledger:
         contents = (*(earlier for earlier in hold.contents if earlier != content), content)
         self.entries[path] = replace(hold, contents=contents[-CONTENTS_MAX:], is_hashed=True)
 
+    def include(self, entries: Mapping[str, Hold]) -> None:
+        """Take over what other working copies hold, at the paths about which this one knows nothing."""
+        self.entries = {
+            **entries,
+            **{path: hold for path, hold in self.entries.items() if not hold.is_borrowed},
+        }
+
+    def release_earlier_changes(self, patterns: Sequence[str]) -> None:
+        """End the holds of the earlier changes that match patterns which the user has just given to `share`."""
+        allowed = Patterns(patterns)
+        self.entries = {
+            path: hold
+            for path, hold in self.entries.items()
+            if hold.code != EARLIER or not allowed.match(path, is_folder=hold.kind == "folder")
+        }
+
     def release(self, paths: Iterable[str]) -> None:
         """Forget the records at and below paths of the index."""
         released = set(map(path_in_share, paths))
@@ -173,7 +209,7 @@ class Ledger:
 
     def is_answered(self, path: str, hold: Hold, *, is_folder: bool = False) -> bool:
         """Whether the folder's options let a path of the share go, although `hold` applies to it."""
-        if hold.is_withdrawn:  # A saved pattern may be the very mistake that the withdrawal has undone.
+        if hold.withdrawal:  # A saved pattern may be the very mistake that the withdrawal has undone.
             request = self._copy.request
             given = request.given_secrets if isinstance(request, ShareRequest) else ()
             return Patterns(given).match(path or self._copy.top)
@@ -285,8 +321,13 @@ class Ledger:
 
     # --- Ageing ---
 
-    def note_others(
-        self, scanned: Collection[str] | None, visible: Container[str], skipped: Container[str]
+    def expire_unconfirmed(
+        self,
+        scanned: Collection[str] | None,
+        visible: Container[str],
+        skipped: Container[str],
+        *,
+        sees_deletions: bool = True,
     ) -> None:
         """Update the records that a scan of the subtrees `scanned` has not confirmed. None stands for everything.
 
@@ -294,11 +335,15 @@ class Ledger:
         """
         for inner in self.entries.keys() - self._current:
             path, hold = f"{self._copy.top}/{inner}".rstrip("/"), self.entries[inner]
-            if scanned is not None and not covering_path(path, scanned):
+            if (scanned is not None and not covering_path(path, scanned)) or (
+                hold.kind == "deleted" and not sees_deletions
+            ):
                 continue
             is_replaced = hold.is_undone or hold.kind == "deleted"
             if hold.kind != "entries" and covering_path(path, skipped):
-                if hold.code == ALLOWED and path in skipped:
+                if (hold.code == ALLOWED and path in skipped) or (
+                    _has_expired(hold) and not (hold.asks and hold.code != GIT_IGNORED and hold.contents)
+                ):
                     del self.entries[inner]
                 elif not is_replaced:
                     self.record(inner, hold)

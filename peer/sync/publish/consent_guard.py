@@ -126,22 +126,19 @@ class ConsentGuard:
             for path, change in held.items():
                 kind: Literal["deleted", "file"] = "deleted" if change is None else "file"
                 ledger.record(path_in_share(path), Hold(EARLIER, EARLIER_CHANGE.message, kind=kind))
-            with live.committing(
-                dict.fromkeys(restored), transitions.finish_review, held, restores=bool(restored)
-            ):
-                live.save_holds(replace(ledger.result(), membership=membership))
-            live.local.unreported.update(
-                held
-            )  # A scan that has not looked for these changes would end the hold.
+            before = live.holds
+            try:
+                with live.committing(
+                    dict.fromkeys(restored), transitions.finish_review, held, restores=bool(restored)
+                ):
+                    live.save_holds(replace(ledger.result(), membership=membership))
+            except OSError:
+                with suppress(OSError):  # The review is repeated, so it must not ask yet.
+                    live.save_holds(replace(live.holds, entries=before.entries, membership=before.membership))
+                raise
+            # A scan that has not looked for these changes would end the hold.
+            live.local.unreported.update(held)
 
-        before = live.holds
-        try:
-            await live.in_thread(save)
-        except OSError:
-            with suppress(OSError):  # The review is repeated, so it must not have asked yet.
-                await live.in_thread(
-                    live.save_holds, replace(live.holds, entries=before.entries, membership=before.membership)
-                )
-            raise
+        await live.in_thread(save)
         if held or restored:
             await self._scanner.scan(live)

@@ -24,7 +24,7 @@ from peer.storage.tree_walk import Scan, ScannedFile, ScanOptions, raise_for_iss
 from peer.sync.planning import next_version
 from peer.sync.planning.next_version import Tree
 from peer.sync.privacy.guard import GetManifest, PrivacyGuard
-from peer.sync.private_paths import saved_scan_options
+from peer.sync.privacy.scan_options import saved_scan_options
 from peer.sync.publish.capture import Capturer
 from peer.sync.state.live_copy import LiveCopy
 from trimaran.errors import ConflictError, DeniedError, UsageError
@@ -40,12 +40,12 @@ class Hashing:
     _store: Store
     _capturer: Capturer
     _file_threads: FileThreads
-    _guard: PrivacyGuard
+    guard: PrivacyGuard
 
     async def hash_whole_copy(
         self, live: LiveCopy, found: Scan, options: ScanOptions, head: GetManifest
-    ) -> tuple[Tree, RowChanges]:
-        """Hash every file of a scan, reporting progress, and return the tree and the rows of all its entries.
+    ) -> tuple[Tree, RowChanges, dict[str, Row]]:
+        """Hash every file of a scan, reporting progress, and return the tree, its rows, and `Verdict.readmitted`.
 
         Raises `TrimaranError` if a file cannot be read, changes meanwhile, or must stay on this device.
         """
@@ -80,11 +80,12 @@ class Hashing:
                 code="source-changed",
                 hint="Share it again while nothing writes to it, or skip it with --exclude.",
             )
-        found.issues = await self._guard.hold(live, hasher.rows, options, head)
+        found.issues, readmitted = await self.guard.check(live, hasher.rows, options, head)
         raise_for_issues(found)
         found.files.clear()  # A large share needs this memory for its manifest.
         hasher.rows |= dict.fromkeys(found.folders, FOLDER_ROW)
-        return await asyncio.to_thread(next_version.apply_changes, {}, {}, hasher.rows)
+        tree, rows = await asyncio.to_thread(next_version.apply_changes, {}, {}, hasher.rows)
+        return tree, rows, readmitted
 
     async def hash_files(self, live: LiveCopy, files: dict[str, ScannedFile]) -> dict[str, Row]:
         """Return the rows of these files, except for those that are unreadable or have changed since their scan."""
@@ -118,7 +119,9 @@ class Hashing:
 
         options = await asyncio.to_thread(saved_scan_options, self._store, copy, folder)
         rows = {path: row for path, (_, row) in hashes.items()} | hasher.rows
-        for path in await self._guard.hold(live, rows, options, base):
+        verdict = await self.guard.check(live, rows, options, base)
+        await self.guard.readmit(live, verdict.readmitted)
+        for path in verdict.held:
             hashes.pop(path, None)
             hasher.rows.pop(path, None)
 

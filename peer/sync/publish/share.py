@@ -18,11 +18,10 @@ from msgspec.structs import replace
 from cluster.api import types as t
 from peer.download.downloads import Downloads
 from peer.errors import is_transient, translated_errors
-from peer.home.holds import EARLIER, GIT_IGNORED, QUESTION_CODES, Holds
+from peer.home.holds import GIT_IGNORED, QUESTION_CODES, Holds
 from peer.home.records import FolderConfig, PendingPublish, Selection, ShareRequest, WorkingCopy
 from peer.manifest import Manifest
 from peer.paths import conflict_original_path, outermost_paths, path_in_share
-from peer.patterns import Patterns
 from peer.sharing.offers import Offers
 from peer.storage.index import RowChanges
 from peer.storage.plan import FOLDER_ROW, Selector
@@ -32,7 +31,7 @@ from peer.storage.tree_walk import Scan, ScanOptions, raise_for_issues, scan
 from peer.sync.planning.next_version import Tree
 from peer.sync.planning.situation import Share, Situation
 from peer.sync.privacy.ledger import Ledger
-from peer.sync.private_paths import scan_options
+from peer.sync.privacy.scan_options import scan_options
 from peer.sync.publish.capture import Capturer
 from peer.sync.publish.hashing import Hashing, build_manifest
 from peer.sync.publish.private_marks import mark_private_files
@@ -214,7 +213,7 @@ class SharePublisher:
                 return await finish_even_if_cancelled(self._record(live, prepared, version))
 
     async def _prepare(self, live: LiveCopy, request: ShareRequest) -> _PreparedVersion:
-        """Scan and hash a working copy, and check the resulting version against the head. This saves nothing."""
+        """Scan and hash a working copy, and check the resulting version against the head. This saves only holds."""
         copy = live.copy
         head = await self._current_head(copy)
         if request.is_queued and head is not None and head.version_id != request.seen_version_id:
@@ -225,7 +224,7 @@ class SharePublisher:
                 live, request, head, defers_key_search=True
             )
             published = partial(self._head_manifest, copy, head)
-            tree, rows = await self._hashing.hash_whole_copy(live, found, options, published)
+            tree, rows, readmitted = await self._hashing.hash_whole_copy(live, found, options, published)
         except TrimaranError as error:
             if error.code == "secrets":
                 # The error of a complete scan lists all secrets, so that the user decides only once.
@@ -245,6 +244,8 @@ class SharePublisher:
             if request.replace or manifest.id == head.manifest_id:
                 parent_id = head.version_id
         await self._reject_conflict_copies(copy, tree)
+        if head is None or parent_id:  # A readmission cannot be undone, so it follows every check.
+            await self._hashing.guard.readmit(live, readmitted)
         pending = PendingPublish(
             parent_id=parent_id,
             manifest_id=manifest.id,
@@ -394,17 +395,12 @@ def _hold_private(
     if found.kind == "file":  # Naming one file is consent to share it.
         ledger.entries.clear()
         return ledger.result()
-    ledger.entries = store.database.holds_around(live.copy) | ledger.entries
+    ledger.include(store.database.holds.around(live.copy))
     ledger.note_scan(found)
     if ledger.entries:
-        allowed = Patterns(request.given_secrets)
-        ledger.entries = {
-            path: hold
-            for path, hold in ledger.entries.items()
-            if hold.code != EARLIER or not allowed.match(path, is_folder=hold.kind == "folder")
-        }
+        ledger.release_earlier_changes(request.given_secrets)
         entries: dict[str, Change] = {**found.files, **dict.fromkeys(found.folders[1:], FOLDER_ROW)}
         held = ledger.held_changes(entries, {})
-        ledger.note_others(None, entries, {*found.ignored, *found.issues})
+        ledger.expire_unconfirmed(None, entries, {*found.ignored, *found.issues}, sees_deletions=False)
         found.issues |= {path: held[path].issue for path in sorted(outermost_paths(held))}
     return ledger.result()

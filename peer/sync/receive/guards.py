@@ -19,7 +19,7 @@ from itertools import chain
 from pathlib import Path
 from typing import Final
 
-from peer.home.holds import GIT_TREE
+from peer.home.holds import GIT_IGNORED, GIT_TREE
 from peer.home.records import PathIssue
 from peer.paths import (
     canonical_name,
@@ -38,7 +38,7 @@ from peer.storage.unsafe_paths import git_markers_above, iter_unsafe_paths
 from peer.storage.updates.inspection import clashing_paths, displaces_open_database
 from peer.sync import errors
 from peer.sync.planning.next_version import Tree
-from peer.sync.private_paths import private_paths_of
+from peer.sync.private_paths import IGNORED_HERE, private_paths_of
 from peer.sync.receive.job import UpdateJob
 from peer.sync.state.copies import WorkingCopies
 from trimaran.errors import DeniedError
@@ -69,8 +69,13 @@ def blocked_private_paths(store: Store, job: UpdateJob, plan: Plan) -> dict[str,
     if job.folder is None or job.policy is not Policy.MERGE:
         return {}
     blocked = private_paths_of(store, job.copy, job.folder).blocked_paths(plan)
+    found = job.live.local.observation
+    for step in plan.puts:  # Only the scan knows what Git ignores.
+        is_asked = step.path in found.issues and found.issues[step.path].code == GIT_IGNORED
+        if step.is_conflict and (is_asked or covering_path(step.path, found.ignored)):
+            blocked.setdefault(step.path, IGNORED_HERE)
     # A password database that the scan has accepted is the group's, so it may have conflicts like any file.
-    changes = job.live.local.observation.changes
+    changes = found.changes
     return {
         path: issue
         for path, issue in blocked.items()

@@ -28,7 +28,8 @@ from peer.storage.updates.updater import Outcome, Updater
 from peer.sync import errors
 from peer.sync.change_log import log_update, routine_log
 from peer.sync.follow_moves import origins_of_puts
-from peer.sync.private_paths import allow_database_copies, is_shared, remember_rules
+from peer.sync.privacy.databases import allow_database_copies, is_shared
+from peer.sync.privacy.scan_options import remember_rules
 from peer.sync.receive.guards import blocked_private_paths, fits_issue_limit
 from peer.sync.receive.job import OutdatedPlanError, UpdateJob, Work, unchanged_files, unplaced_content
 from peer.sync.scan.scanner import Scanner

@@ -41,13 +41,9 @@ from peer.storage.tree_walk import MOUNT_POINT, UNCHANGED_FILE, Scan, ScannedFil
 from peer.storage.untracked import untracked
 from peer.storage.updates.file_modes import stores_executable_bit
 from peer.sync.planning.situation import Presence
+from peer.sync.privacy.databases import database_identities, is_shared
 from peer.sync.privacy.ledger import Ledger
-from peer.sync.private_paths import (
-    database_identities,
-    ignores_of,
-    is_shared,
-    saved_scan_options,
-)
+from peer.sync.privacy.scan_options import ignores_of, saved_scan_options
 from peer.sync.scan.differences import changed_files_in, deselected_paths, differences_from_rows
 from peer.sync.scan.held_moves import hold_sources
 from peer.sync.scan.watches import ScanWatches
@@ -213,7 +209,7 @@ class Comparison:
     def _find_publishable(self, folder: FolderConfig, rows: Mapping[str, Row], found: Observation) -> None:
         """Record in `found` the changes to publish, and the paths that cannot be published."""
         copy, selector = self.copy, Selector(folder.selection)
-        options, holds = saved_scan_options(self.store, copy, folder), self.store.database.holds(copy)
+        options, holds = saved_scan_options(self.store, copy, folder), self.store.database.holds.of(copy)
         # Known files skip the ignore patterns and most checks for secrets. Every edit is checked, because a member
         # could send a harmless file with a secret's name, and could even make this device publish it once.
         known = PathsWhere(
@@ -287,6 +283,7 @@ class Comparison:
         self, ledger: Ledger, scanned: Scan, rows: Mapping[str, Row], found: Observation
     ) -> None:
         """Bring the holds up to date, and turn the changes that they cover into issues."""
+        ledger.include(self.store.database.holds.around(self.copy))
         ledger.note_scan(scanned)
         for path, hold in ledger.held_changes(found.changes, rows).items():
             change, found.issues[path] = found.changes.pop(path), hold.issue
@@ -294,7 +291,7 @@ class Comparison:
                 found.held[path] = change
         if ledger.entries:
             folders, skipped = set(scanned.folders), {*scanned.ignored, *scanned.issues, *found.unselected}
-            ledger.note_others(
+            ledger.expire_unconfirmed(
                 self.only, PathsWhere(lambda path: path in scanned.files or path in folders), skipped
             )
 

@@ -108,6 +108,8 @@ NEAR_MISSES = [
     ("../work/*.csv", "pay.csv"),
     ("ROOT/pay.csv", "pay.csv"),
     ("pay.csv", "pay.csv."),
+    ("pay.csv", "pay.csv.tmp123"),
+    ("*.csv", "pay.csv.bak"),
 ]
 
 

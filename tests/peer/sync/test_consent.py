@@ -386,3 +386,12 @@ async def test_an_answer_that_fits_two_questions_needs_an_id(team: Team) -> None
     await team.ben.sync.answer(SHARE, "share", question=report.questions[1].id)
     await arrives(team.anas / "report", "report")
     assert ".env" not in read(team.anas)
+
+
+async def test_a_refused_share_answers_no_question(team: Team) -> None:
+    async with team.ben_is_out("removed"):
+        write(team.bens, {"offer": "private", "a/0": None})
+    asked = await team.ben.until_asked(KIND, 2)
+    await fails("secrets", team.ben.share(team.bens, replace=True))
+    await team.ben_publishes_only_later_work()
+    assert await team.ben.until_asked(KIND, 2) == asked

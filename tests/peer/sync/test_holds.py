@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+import time
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -11,7 +12,7 @@ import pytest
 
 from testkit.files import arrives, read, write
 from testkit.peers.devices import Device, Devices, fails
-from testkit.waiting import eventually
+from testkit.waiting import eventually, until
 from trimaran.errors import TrimaranError
 from trimaran.reports import SyncState
 
@@ -223,6 +224,15 @@ async def test_a_copy_is_held_whatever_becomes_of_its_original(
     assert (await pair.bens_files()).keys() == {RULES, "readme"}
 
 
+async def test_an_ignored_directory_is_compared_as_it_is_now(devices: Devices, tmp_path: Path) -> None:
+    pair = await start(devices, tmp_path, {RULES: "hr/\nbuild/", "hr/pay": "2026", "build/old": "old"})
+    write(pair.anas, {"hr/pay": "2027", "hr/new": "new", "main.py": "source"})
+    await until(lambda: time.time() - (pair.anas / "main.py").stat().st_ctime > 0.02)
+    shutil.copy2(pair.anas / "main.py", pair.anas / "build")
+    shutil.copytree(pair.anas / "hr", pair.anas / "backup")
+    assert (await pair.bens_files()).keys() == {RULES, "readme", "main.py"}
+
+
 async def test_a_renamed_repository_is_held(devices: Devices, tmp_path: Path) -> None:
     pair = await start(devices, tmp_path, {".git/config": "token"})
     (pair.anas / ".git").rename(pair.anas / "git-backup")
@@ -234,6 +244,8 @@ async def test_another_share_of_the_same_files_holds_them_too(devices: Devices, 
     (pair.anas / ".env").rename(pair.anas / "docs/notes")
     await pair.bens_files()
     assert await refused(pair.ana, pair.anas / "docs") == {"/notes": "boats/work keeps it on this device"}
+    await pair.ana.sync.answer(SHARE, "share")
+    assert (await pair.ana.share(pair.anas / "docs")).files == 2
 
 
 async def test_an_answer_about_a_copy_covers_no_later_copy(devices: Devices, tmp_path: Path) -> None:
@@ -302,6 +314,7 @@ async def test_each_working_tree_has_its_own_remembered_answers(devices: Devices
 
     # Neither the removal of a rule nor a file in an ignored directory makes Ana's files public.
     write(pair.bens, {"b/.gitignore": "out/", "b/out/bait": "bait"})
+    await pair.ben.sync.add(SHARE, git=["share-ignored"])
     await arrives(pair.anas / "b/out/bait", "bait")
     await arrives(pair.anas / "b/.gitignore", "out/")
     write(pair.anas, {"b/later.sql": "later b", "b/out/later": "later out"})
@@ -346,3 +359,34 @@ async def test_share_asks_only_about_paths_that_are_new_to_the_share(
     assert (await job.share(checkout, replace=True, force=True)).files == 7
     assert (await refused(job, write(checkout, {"other.sql": "other"}))).keys() == {"/other.sql"}
     assert (await job.share(checkout, replace=True, git=["share-ignored"])).files == 8
+
+
+async def test_a_colleagues_copy_of_a_working_tree_has_the_same_rules(
+    devices: Devices, tmp_path: Path
+) -> None:
+    pair = await start(devices, tmp_path, TREE | IGNORED, git=["skip-ignored"])
+    await pair.bens_files()
+    write(pair.bens, {"dump.sql": "Ben's dump", "__pycache__/ben.pyc": "Ben's cache"})
+    await pair.ben.until_asked("git-ignored", 1)
+    await pair.ben.sync.answer(SHARE, "share")
+    await eventually(lambda: pair.ben.file_paths(SHARE), lambda paths: "dump.sql" in paths)
+    write(pair.bens, reply="reply")
+    await arrives(pair.anas / "reply", "reply")
+    assert [path.read_text() for path in pair.anas.glob("dump*")] == ["dump"]
+    assert not (pair.anas / "__pycache__/ben.pyc").exists()
+
+
+async def test_the_rules_of_a_working_tree_apply_to_a_directory_in_it(
+    devices: Devices, tmp_path: Path
+) -> None:
+    files = {
+        ".gitignore": "*.sql\n/data/*\nout/",
+        "src/dump.sql": "1",
+        "data/set.sql": "2",
+        "out/new/db.sql": "3",
+    }
+    ana, tree = await devices.add("ana"), write(tmp_path / "tree", TREE | files | {"src/main.py": "main"})
+    assert (await refused(ana, tree / "src")).keys() == {"/dump.sql"}
+    assert (await ana.share(tree / "src", git=["skip-ignored"])).files == 1
+    for ignored in ("data", "out/new"):
+        assert (await ana.share(tree / ignored)).files == 1

@@ -162,3 +162,15 @@ async def test_a_send_only_folders_saved_pattern_is_no_answer(devices: Devices, 
     await ana.rm(f"{SHARE}@1")
     await ana.sync.remove(SHARE)
     await fails("secrets", ana.sync.add(SHARE, write(path, {".env": SECRET}), mode="send-only"))
+    await ana.sync.add(SHARE, path, mode="send-only", allow_secrets=[".env"])
+    assert len(await ana.log(SHARE)) == 2
+
+
+async def test_a_rejected_share_readmits_nothing(devices: Devices, ana: Device, tmp_path: Path) -> None:
+    await edit(ana, passwords=SECRET)
+    await withdraw(ana, "purge")
+    other = write(tmp_path / "other/notes", passwords=SECRET)
+    await fails("conflict", ana.share(other, allow_secrets=["passwords"]))
+    client, head = ana.internals.engine.client, (await ana.log(SHARE))[-1]
+    proofs = (await client.send(t.ListWithdrawals("boats", "notes", head.share_id))).withdrawals
+    assert [proof.withdrawal.readmitted for proof in proofs] == [b""]

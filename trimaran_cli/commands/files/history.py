@@ -204,7 +204,11 @@ def rm(
             done = client.purge(shared, file_id=file_id, orphaned=orphaned)
         else:
             done = _delete_and_purge(client, out, shared)
-        effect = "Members keep the copies in their trash." if path else "Members keep their working copies."
+        effect = (
+            "Members keep the copies in their trash, so change any password in it."
+            if path
+            else "Members keep their working copies."
+        )
         out.result(done, f"Purged {shared}. {effect}")
     out.note(*done.warnings)
     return Exit.UNFINISHED if purge and done.unread_versions else Exit.DONE
