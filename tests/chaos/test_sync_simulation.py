@@ -30,6 +30,11 @@ def test_devices_converge_and_a_seed_always_gives_the_same_run() -> None:
     assert first == again
 
 
+def test_seeds_that_have_found_faults_pass() -> None:
+    """One has a full disk during a review, and the other merges a lost version after a repeated withdrawal."""
+    simulate("--seed", "150102", "150219")
+
+
 @pytest.mark.parametrize(
     ("days", "saves"), [(3, 5), pytest.param(22, 480, marks=[pytest.mark.long, pytest.mark.timeout(7200)])]
 )

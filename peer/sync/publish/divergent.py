@@ -27,7 +27,7 @@ from peer.sync.publish.hashing import shareable
 from peer.sync.publish.sender import VersionSender
 from peer.sync.state.copies import WorkingCopies
 from peer.sync.state.live_copy import LiveCopy
-from peer.version_fates import may_be_lost, may_relist_files, must_check_before_republishing
+from peer.version_fates import Fate, fate_of, may_be_lost, may_relist_files, must_check_before_republishing
 from state_machine.schema.lineage import Lineage, next_lineage
 
 
@@ -66,6 +66,8 @@ class DivergentVersions:
             manifest = await asyncio.to_thread(
                 self._without_withdrawn, copy, manifest, withdrawn, lineage, situation.history or ()
             )
+            if fate_of(versions[0], situation.known) is Fate.LOST:
+                await self._relist_own_files(copy, versions[1], ours.manifest, manifest, withdrawn)
         pending = PendingPublish(
             parent_id=step.parent_id,
             manifest_id=manifest.id,
@@ -107,6 +109,32 @@ class DivergentVersions:
         newest = next(filter(None, map(self._store.manifest, included)), None)
         changes = {file.path: newest.find(file.path) if newest else None for file in dropped}
         return withdrawn.without_blocked(merged.edited(changes, merged.busy))
+
+    async def _relist_own_files(
+        self,
+        copy: WorkingCopy,
+        theirs: t.FileView,
+        lost: Manifest,
+        merged: Manifest,
+        withdrawn: WithdrawnContent,
+    ) -> None:
+        """Serve the files again that a merge takes from this device's lost version, unless they were ever withdrawn.
+
+        After a withdrawal, no update would do so, and the others would wait for them.
+        """
+
+        def find() -> set[bytes]:
+            unlisted = self._store.index.withdrawn_locations(copy).keys() & (
+                file.file_hash for file in lost.files
+            )
+            files = (file for file in merged.files if file.file_hash in unlisted)
+            return {
+                file.file_hash
+                for file in files
+                if not withdrawn.latest_revision(file.file_hash, file.size_bytes)
+            }
+
+        await self._offers.relist(copy.group, theirs, await asyncio.to_thread(find))
 
     async def _relist_files(self, copy: WorkingCopy, version: t.FileView, manifest: Manifest) -> None:
         """Serve the local files again that a version has listed since before any withdrawal.
