@@ -221,9 +221,14 @@ def test_no_received_name_leaves_its_folder_and_none_is_deleted(team: Team, tmp_
 
 def test_paths_and_patterns_can_be_written_as_on_windows(team: Team) -> None:
     win, private = team.win, ["x.log", "priv/pay.txt", "raw/big.bin", "my pay", "Desktop.ini", "~WRL0001.tmp"]
-    folder = write(win.profile / "My Docs", dict.fromkeys([*private, "a.jpg", "b.jpg"], "text"))
+    folder = write(win.profile / "My Docs", {name: name for name in [*private, "a.jpg", "b.jpg"]})
     (folder / ".trimaranignore").write_text("*.LOG\r\npriv\\*.txt\r\n/my\\ pay\r\n")
-    win.answer("share", ".\\My Docs\\", "--group", "crew", "--exclude", "raw\\big.bin")
+    share = ("share", ".\\My Docs\\", "--group", "crew", "--exclude", "raw\\big.bin")
+    refused = win.run(*share)  # The first two rules match on no system, so their files are held.
+    assert refused.returncode == 2, refused.stderr
+    assert "--allow-secret=/priv/pay.txt --allow-secret=/x.log" in refused.stderr
+    (folder / ".trimaranignore").write_text("*.log\r\npriv/*.txt\r\n/my\\ pay\r\n")
+    win.answer(*share)
     assert win.run("share", "My Docs\\*.jpg", "--group", "crew").returncode == 0
     team.ana.answer("get", "crew/My Docs", "-o", str(team.internet.folder))
     assert read(team.internet.folder / "My Docs").keys() == {".trimaranignore", "a.jpg", "b.jpg"}

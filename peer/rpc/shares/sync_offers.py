@@ -107,7 +107,20 @@ async def _needs_no_question(host: Host, group: str, name: str, path: str) -> bo
         is_working_copy = any(live.copy.base for live in engine.sync.copies.at(folder.path))
         if folder.path != expected or not is_working_copy:
             return False
-        return not (await preview(host, shared, Path(path), "two-way")).files
+        found = await preview(
+            host,
+            shared,
+            Path(path),
+            "two-way",
+            include=(),
+            exclude=(),
+            allow_secrets=(),
+            git=(),
+            dereference=None,
+            reset=(),
+            is_share=False,
+        )
+        return not found.files
     except TrimaranError:
         return False
 

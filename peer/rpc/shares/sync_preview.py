@@ -34,13 +34,13 @@ async def preview(
     shared: str,
     path: Path | None,
     mode: SyncMode | None,
-    include: tuple[str, ...] = (),
-    exclude: tuple[str, ...] = (),
-    allow_secrets: tuple[str, ...] = (),
-    git: tuple[str, ...] = (),
-    dereference: bool | None = None,
-    reset: tuple[str, ...] = (),
-    is_share: bool = False,
+    include: tuple[str, ...],
+    exclude: tuple[str, ...],
+    allow_secrets: tuple[str, ...],
+    git: tuple[str, ...],
+    dereference: bool | None,
+    reset: tuple[str, ...],
+    is_share: bool,
 ) -> PublishPreview:
     engine, (group, name) = await host.engine(), sync.parse_target(shared)
     path = path or await sync.default_path(host, group, name)

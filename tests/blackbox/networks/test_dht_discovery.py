@@ -61,18 +61,21 @@ def until_it_has_a_key(laptop: Laptop) -> str:
     return key_of(laptop)
 
 
-def queries(team: LaptopTeam, method: bytes) -> set[bytes]:
-    """Return the info hashes in the queries that devices have sent to the DHT. Only they set the flag `ro`."""
+def packets(team: LaptopTeam) -> list[bytes]:
     assert team.dht_nodes is not None
-    packets = [
+    return [
         bytes.fromhex(line) for line in re.findall(r"^([0-9a-f]+)\n", team.dht_nodes.output(), re.MULTILINE)
     ]
-    own = [packet for packet in packets if b"2:roi1e" in packet and method in packet]
+
+
+def queries(team: LaptopTeam, method: bytes, since: int = 0) -> set[bytes]:
+    """Return the info hashes in the queries that devices have sent to the DHT. Only they set the flag `ro`."""
+    own = [packet for packet in packets(team)[since:] if b"2:roi1e" in packet and method in packet]
     return {packet.partition(b"9:info_hash20:")[2][:20] for packet in own}
 
 
-def is_announced(team: LaptopTeam, key: str) -> bool:
-    return not queries(team, b"announce_peer").isdisjoint(info_hashes(key))
+def is_announced(team: LaptopTeam, key: str, since: int = 0) -> bool:
+    return not queries(team, b"announce_peer", since).isdisjoint(info_hashes(key))
 
 
 def turn_off_dht(laptop: Laptop) -> None:
@@ -92,6 +95,9 @@ def test_members_find_the_only_tracker_at_its_new_address_and_a_removed_one_does
     assert len(set(keys)) == 3
 
     ana.answer("member", "remove", "crew", "eve", "--yes")
+    removal = len(
+        packets(team)
+    )  # A member's key can be announced between its registration and its first lease.
     removed.answer("group", "create", "eves-own")
     for laptop in (offline, removed):
         laptop.answer("stop")
@@ -99,7 +105,7 @@ def test_members_find_the_only_tracker_at_its_new_address_and_a_removed_one_does
     team.check_sync(ana, online)
     offline.answer("start")
     team.check_sync(ana, online, offline)
-    assert [is_announced(team, key) for key in keys] == [True, True, False]
+    assert [is_announced(team, key, since=removal) for key in keys] == [True, True, False]
 
 
 @pytest.mark.long
