@@ -2,6 +2,8 @@
 
 from typing import Final
 
+from trimaran.system.forks import fork_lock
+
 # What editors and shells write. A wider guess could make two devices read the same rule differently.
 _ENCODINGS: Final = ("utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "cp1252")
 
@@ -12,12 +14,15 @@ class NotTextError(ValueError):
 
 def decode_text(data: bytes) -> str:
     """Decode UTF-8, UTF-16 or Windows-1252, without a leading byte order mark. Raises `NotTextError`."""
-    import chardet  # noqa: PLC0415 - Slow to import, and many commands read no file.
-
     # Without the line breaks, chardet takes the last byte of "café" in Windows-1252 for truncated UTF-8.
     # Four of them are whole code units of any width.
     sample = data + b"\n" * 4
-    encoding = chardet.detect(sample, include_encodings=_ENCODINGS, max_bytes=len(sample))["encoding"]
+    with (
+        fork_lock
+    ):  # Both lines import modules, for which a child that is forked meanwhile would wait forever.
+        import chardet  # noqa: PLC0415 - Slow to import, and many commands read no file.
+
+        encoding = chardet.detect(sample, include_encodings=_ENCODINGS, max_bytes=len(sample))["encoding"]
     try:
         # chardet names no encoding for text that starts like a binary format, such as "%PDF-".
         return data.decode(encoding or "utf-8")

@@ -48,6 +48,18 @@ for _ in range(100):
         os._exit(0)
     os.wait()
 """
+FIRST_DECODING = """
+import os, signal, sys, threading
+from trimaran.text_files import decode_text
+
+threading.Thread(target=decode_text, args=[b"text"]).start()
+while "chardet" not in sys.modules:
+    pass
+if os.fork() == 0:
+    signal.alarm(int(sys.argv[1]))
+    os._exit(0 if decode_text(b"text") == "text" else 1)
+sys.exit(os.waitstatus_to_exitcode(os.wait()[1]))
+"""
 SERVER = """
 import threading, time, trimaran
 
@@ -94,6 +106,10 @@ def test_a_child_inherits_no_mutex_of_sqlite(server: Device) -> None:
     with running(server, "-c", FORMAT_CHECKS, str(server.home)) as program:
         wait_until(lambda: not program.is_alive, HANG_SECONDS, "the end of all children")
     assert program.exit_code == 0, program.output()
+
+
+def test_a_child_can_read_settings_while_its_parent_reads_the_first() -> None:
+    subprocess.run([sys.executable, "-c", FIRST_DECODING, str(int(HANG_SECONDS))], check=True)
 
 
 def test_the_workers_of_gunicorn_get_the_next_version(deployment: Deployment, server: Device) -> None:
