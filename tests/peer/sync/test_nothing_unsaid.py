@@ -33,7 +33,7 @@ async def test_changes_in_an_excluded_part_of_the_share_are_listed_until_they_ar
     await ben.sync.add(SHARE, bens, exclude=("/raw", "*.tmp", "/own"))
     await until_unpublished(ben, bens)
 
-    write(bens, {"raw/deep/b": "2", "raw/new/c": "2", "raw/d.tmp": "2", "raw/.DS_Store": "2", "own/e": "2"})
+    write(bens, {"raw/deep/b": "2", "raw/new/c": "3", "raw/d.tmp": "4", "raw/.DS_Store": "5", "own/e": "6"})
     await until_unpublished(ben, bens, "raw/deep/b", "raw/new/c")
     await ben.restart()
     await until_unpublished(ben, bens, "raw/deep/b", "raw/new/c")
