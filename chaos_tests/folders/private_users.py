@@ -17,7 +17,7 @@ from chaos_tests.folders import disks, rule_files
 from chaos_tests.folders.leaks import Secret
 from chaos_tests.folders.ledger import Ledger
 from chaos_tests.folders.product import Rejected
-from chaos_tests.folders.secret_keepers import SecretKeepers
+from chaos_tests.folders.secret_owners import SecretOwners
 from chaos_tests.folders.users import IGNORE_FILE, SECRET_TAG, show
 from chaos_tests.folders.workstation import SHARE, Workstation
 
@@ -31,7 +31,7 @@ GIT_IGNORE_FILE: Final = ".gitignore"
 EXTRA_BYTES: Final = (1_000, 1_000, 1_000, 1_000, 1_200_000)
 
 
-class PrivateUsers(SecretKeepers):
+class PrivateUsers(SecretOwners):
     def __init__(self, rng: random.Random, devices: Sequence[Workstation], ledger: Ledger) -> None:
         super().__init__(rng, devices, ledger)
         self._scopes: dict[bytes, Scope] = {}  # By private content.

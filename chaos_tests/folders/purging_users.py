@@ -13,7 +13,7 @@ from chaos_tests.folders import disks
 from chaos_tests.folders.leaks import Secret, traces
 from chaos_tests.folders.ledger import Ledger, file_number, is_recoverable
 from chaos_tests.folders.product import Rejected
-from chaos_tests.folders.secret_keepers import SecretKeepers
+from chaos_tests.folders.secret_owners import SecretOwners
 from chaos_tests.folders.users import show
 from chaos_tests.folders.violation import Violation
 from chaos_tests.folders.workstation import SHARE, Workstation
@@ -21,7 +21,7 @@ from chaos_tests.folders.workstation import SHARE, Workstation
 ARRIVAL_SECONDS: Final = 10.0
 
 
-class PurgingUsers(SecretKeepers):
+class PurgingUsers(SecretOwners):
     def __init__(self, rng: random.Random, devices: Sequence[Workstation], ledger: Ledger) -> None:
         super().__init__(rng, devices, ledger)
         self._backups: dict[str, Path] = {}  # By device, a copy of its folder from just before a purge.

@@ -163,7 +163,7 @@ def _find_copies(live: LiveCopy, rows: Mapping[str, Row], options: ScanOptions) 
             origin = ledger.entries[source]
             if not _may_be_copy(live.copy.path, path, source, origin, row.content):
                 continue
-            hold = derived_hold(origin, f"it has the content of {source!r}, which stays on this device")
+            hold = derived_hold(origin, f"it has the content of {source!r}, which was kept on this device")
             if ledger.is_answered(path, hold) or ledger.entries.get(path, hold).allows(
                 row.signature.size_bytes, row.signature.mtime_ns
             ):

@@ -293,7 +293,7 @@ class Ledger:
             return None
         if hold.code == GIT_TREE or self.is_answered(source, hold, is_folder=hold.kind == "folder"):
             return None
-        return derived_hold(hold, f"it was called {source!r}, which stays on this device")
+        return derived_hold(hold, f"it was called {source!r}, which was kept on this device")
 
     def _rules_of_moved_directories(
         self, changes: Mapping[str, Change]

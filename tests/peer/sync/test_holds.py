@@ -110,7 +110,7 @@ async def test_stopping_a_folder_answers_no_question(devices: Devices, tmp_path:
         pair.anas = pair.anas.rename(tmp_path / "elsewhere")
     await pair.ana.restart()
     assert await refused(pair.ana, pair.anas, name="work", force=True) == {
-        "/notes": "it was called '.env', which stays on this device"
+        "/notes": "it was called '.env', which was kept on this device"
     }
     await pair.ana.sync.add(SHARE, pair.anas)
     assert "notes" not in await pair.bens_files()
@@ -123,7 +123,7 @@ async def test_share_holds_a_copy_of_an_excluded_secret(devices: Devices, tmp_pa
         write(tmp_path / "work", {".env": "PASSWORD=1", "env.bak": "PASSWORD=1"}),
     )
     assert await refused(ana, path, exclude=[".env"]) == {
-        "/env.bak": "it has the content of '.env', which stays on this device"
+        "/env.bak": "it has the content of '.env', which was kept on this device"
     }
     assert (await ana.share(path, exclude=[".env"], allow_secrets=["env.bak"])).files == 1
 

@@ -16,7 +16,7 @@ from chaos_tests.folders.workstation import SHARE, Workstation
 SCAN_SECONDS: Final = 5.0
 
 
-class SecretKeepers(Users):
+class SecretOwners(Users):
     def remove_folder(self, device: Workstation) -> str:
         if not device.installation.is_running or not device.refresh_status():
             return ""
