@@ -24,7 +24,7 @@ from msgspec import Struct
 from trimaran.errors import TrimaranError, usage_error
 from trimaran.home import CONFIG_FILE, HOME_FORMAT, expand_path, home_folder, saved_ca_path
 from trimaran.system.ownership import reject_foreign_home, reject_foreign_owner
-from trimaran.text_files import NotTextError, decode_text
+from trimaran.text_files import NotTextError, decode_text, read_text_file
 from trimaran.values import (
     parse_address,
     parse_boolean,
@@ -254,7 +254,7 @@ def is_cluster_of_home(options: HomeOptions) -> bool:
 def is_same_ca(first: Path, second: Path) -> bool:
     """Return whether two PEM files have the same text, whatever their encodings and line breaks. Raises `OSError`."""
     try:
-        return decode_text(first.read_bytes()).split() == decode_text(second.read_bytes()).split()
+        return read_text_file(first).split() == read_text_file(second).split()
     except NotTextError:
         return False
 
@@ -306,7 +306,7 @@ def _read_file(path: Path, home: Path) -> dict[str, ConfigEntry]:
     An unknown setting is a typing error, unless a later release has used the home and may know the setting.
     """
     try:
-        table = tomllib.loads(decode_text(path.read_bytes()))
+        table = tomllib.loads(read_text_file(path))
     except FileNotFoundError, NotADirectoryError:
         return {}
     except OSError as error:

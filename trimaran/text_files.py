@@ -1,7 +1,9 @@
 """Decode the text files that users write, such as settings, keys, invites, certificates and ignore files."""
 
+from pathlib import Path
 from typing import Final
 
+from trimaran.system.files import open_for_reading
 from trimaran.system.forks import fork_lock
 
 # What editors and shells write. A wider guess could make two devices read the same rule differently.
@@ -12,14 +14,20 @@ class NotTextError(ValueError):
     """The bytes are in none of the supported encodings. The message never quotes them, as they may be a secret."""
 
 
+def read_text_file(path: Path) -> str:
+    """Raises `OSError` and `NotTextError`."""
+    # On Windows, a plain `open` fails while another program replaces the file.
+    with open(path, "rb", opener=lambda *_: open_for_reading(path)) as file:
+        return decode_text(file.read())
+
+
 def decode_text(data: bytes) -> str:
     """Decode UTF-8, UTF-16 or Windows-1252, without a leading byte order mark. Raises `NotTextError`."""
     # Without the line breaks, chardet takes the last byte of "café" in Windows-1252 for truncated UTF-8.
     # Four of them are whole code units of any width.
     sample = data + b"\n" * 4
-    with (
-        fork_lock
-    ):  # Both lines import modules, for which a child that is forked meanwhile would wait forever.
+    # Both of the next lines import modules, for which a child that is forked meanwhile would wait forever.
+    with fork_lock:
         import chardet  # noqa: PLC0415 - Slow to import, and many commands read no file.
 
         encoding = chardet.detect(sample, include_encodings=_ENCODINGS, max_bytes=len(sample))["encoding"]

@@ -30,7 +30,7 @@ from cluster.raft.settings import RaftSettings
 from cluster.service.settings import ServiceSettings
 from trimaran.network.addresses import join_host_port
 from trimaran.system.other_users import require_access
-from trimaran.text_files import NotTextError, decode_text
+from trimaran.text_files import NotTextError, read_text_file
 
 PREFIX = "TRIMARAN_"
 LOG_LEVELS = ("debug", "info", "warning", "error")
@@ -244,7 +244,7 @@ def _convert(overrides: Mapping[str, _Setting], types: Mapping[str, Any]) -> Ite
 
 def _read_toml(path: Path) -> dict[str, Any]:
     try:
-        table = tomllib.loads(decode_text(path.read_bytes()))
+        table = tomllib.loads(read_text_file(path))
     except FileNotFoundError:
         return {}
     except OSError as error:

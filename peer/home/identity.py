@@ -23,7 +23,7 @@ from peer.home.home import Home
 from trimaran.errors import DeniedError, UsageError
 from trimaran.hints import command_line
 from trimaran.home import SIGN_IN_FILE
-from trimaran.system.durable_files import sync_folder, write_durably
+from trimaran.system.durable_files import replace_file, sync_folder, write_durably
 
 type ContextMaker = Callable[[Path, Path, Path], ssl.SSLContext]
 RENEW_AT_FRACTION: Final = 0.5  # A certificate is renewed at this fraction of its lifetime.
@@ -76,6 +76,7 @@ class Identity:
         self.sign_in = load_sign_in(home.folder)
         self._certificate = self._load_certificate()
         self._sign_in_lock = threading.Lock()
+        self._certificate_lock = asyncio.Lock()
         self._contexts: dict[ContextMaker, ssl.SSLContext] = {}
 
     def set_sign_in(self, sign_in: SignIn | None) -> None:
@@ -127,10 +128,14 @@ class Identity:
 
     async def set_certificate(self, certificate_pem: str) -> None:
         """Save a new certificate, and use it for new connections. Raises OSError and CertificateError."""
-        await asyncio.to_thread(
-            write_durably, self._home.certificate_file, certificate_pem.encode(), mode=0o644
-        )
-        self._certificate = await asyncio.to_thread(self._load_certificate)
+        file = self._home.certificate_file
+        async with self._certificate_lock:
+            staged = file.with_suffix(".new")
+            await asyncio.to_thread(write_durably, staged, certificate_pem.encode())
+            # OpenSSL reads the file on the event loop, and on Windows it cannot open one that a thread is renaming.
+            replace_file(staged, file)
+            await asyncio.to_thread(sync_folder, file.parent)
+            self._certificate = await asyncio.to_thread(self._load_certificate)
         # The contexts are updated on the event loop. From a thread, a handshake could see a half-loaded chain.
         if self._ca is not None:
             for context in self._contexts.values():

@@ -25,7 +25,7 @@ from trimaran.hints import command_line, option_words, shell_line
 from trimaran.home import expand_path, lock_holder, record_data_folder, recorded_data_folder
 from trimaran.pasted_links import find_link
 from trimaran.system.features import require_feature
-from trimaran.text_files import NotTextError, decode_text
+from trimaran.text_files import NotTextError, read_text_file
 from trimaran_cli.commands.common.arguments import DataDir, HostPort, NodeHttp, NodeRaft
 from trimaran_cli.commands.common.stdin_lines import stdin_lines
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
@@ -245,7 +245,7 @@ def _read_invite(file: str) -> str:
     if find_link(file).scheme.startswith("trimaran-") or file.startswith("https://"):
         return file
     try:
-        return decode_text(Path(file).expanduser().read_bytes())
+        return read_text_file(Path(file).expanduser())
     except (OSError, NotTextError) as error:
         reason = error.strerror if isinstance(error, OSError) else error
         raise usage_error(
