@@ -304,8 +304,7 @@ async def test_a_rename_emits_events_for_both_names(devices: Devices, tmp_path: 
     try:
         await until(lambda: changes)
         await ana.mv("boats/old", "new")
-        await until(lambda: Change(group="boats", name="new") in changes)
-        assert Change(group="boats", name="old") in changes
+        await until(lambda: all(Change(group="boats", name=name) in changes for name in ("new", "old")))
     finally:
         await cancel_and_wait(watching)
 
