@@ -117,6 +117,16 @@ async def test_stopping_a_folder_answers_no_question(devices: Devices, tmp_path:
     assert await pair.asked() == {"secrets": {"notes"}}
 
 
+async def test_a_refused_first_share_is_not_logged_as_deleted(
+    devices: Devices, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level("DEBUG", "trimaran.peer")
+    ana, path = await devices.add("ana"), write(tmp_path / "work", {".env": "PASSWORD=1", "plan": "plan"})
+    assert await refused(ana, path)
+    await ana.share(path, exclude=[".env"])
+    assert "deleted from the group" not in caplog.text
+
+
 async def test_share_holds_a_copy_of_an_excluded_secret(devices: Devices, tmp_path: Path) -> None:
     ana, path = (
         await devices.add("ana"),
