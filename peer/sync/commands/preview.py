@@ -1,11 +1,12 @@
 """Finds the files that a folder would publish under some settings, for a confirmation. It saves nothing, and blocks.
 
-The result errs towards naming a file. In particular, it includes a copy of a held file, which only `PrivacyGuard` recognizes.
+The result errs towards naming a file, because it reads only the files that have the size of a known one.
 """
 
 from __future__ import annotations
 
 import os
+from collections.abc import Collection
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -22,12 +23,13 @@ from peer.storage.plan import FOLDER_ROW, Selector
 from peer.storage.store import Store, open_in_copy
 from peer.storage.threads import OnRead
 from peer.storage.tree_walk import Scan, ScannedFile, ScanOptions, scan
+from peer.sync.privacy.copies import find_copies
 from peer.sync.privacy.databases import is_shared
 from peer.sync.privacy.ledger import Ledger
 from peer.sync.privacy.scan_options import scan_options
 from peer.sync.scan.differences import differences_from_rows
-from peer.sync.state.local_state import Change
 from peer.sync.status.questions import QUESTIONS
+from trimaran.chunks import chunk_file
 from trimaran.reports import PublishPreview
 
 
@@ -60,14 +62,18 @@ class Previewer:
             for path, file in found.files.items()
             if path in rows and rows[path].status is not FileStatus.UNCHANGED
         }
-        held = self._held(found, options, changes, rows)
-        files = []
+        ledger = self._ledger(found, options)
+        present = {path: change for path, change in changes.items() if change is not None}
+        held = ledger.held_changes(present | dict.fromkeys(found.folders[1:], FOLDER_ROW), rows)
+        files: dict[str, ScannedFile] = {}
         for path, change in changes.items():
             is_selected = path == copy.top or selector.selects(path)
             if isinstance(change, ScannedFile) and is_selected and path not in held:
                 on_read(0)  # A cancelled scan stops here.
                 if not self._is_in_group(path, change, rows.get(path), on_read):
-                    files.append(path)
+                    files[path] = change
+        for path in self._copies_of_held_files(ledger, files, on_read):
+            del files[path]
         return PublishPreview(
             path=copy.path,
             files=sorted(path_in_share(path) or path for path in files),
@@ -99,16 +105,31 @@ class Previewer:
             skips_mounts=folder is not None,
         )
 
-    def _held(
-        self, found: Scan, options: ScanOptions, changes: dict[str, Change], rows: dict[str, Row]
-    ) -> set[str]:
-        """Return the changes that a saved hold covers, although the scan has passed them."""
+    def _ledger(self, found: Scan, options: ScanOptions) -> Ledger:
         ledger = Ledger(self.copy, self.store.database.holds.of(self.copy), options)
         ledger.include(self.store.database.holds.around(self.copy))
         ledger.note_scan(found)
         ledger.release_earlier_changes(self.allowed_now if self.is_share else ())
-        present = {path: change for path, change in changes.items() if change is not None}
-        return set(ledger.held_changes(present | dict.fromkeys(found.folders[1:], FOLDER_ROW), rows))
+        return ledger
+
+    def _copies_of_held_files(
+        self, ledger: Ledger, files: dict[str, ScannedFile], on_read: OnRead
+    ) -> list[str]:
+        sizes = {hold.size_bytes for hold in ledger.entries.values()}
+        rows = {}
+        for path, file in files.items():
+            if file.target is None and (size_bytes := file.signature.size_bytes) in sizes:
+                with (
+                    suppress(OSError),
+                    open_in_copy(self.copy, path, is_dereferenced=file.is_dereferenced) as descriptor,
+                    open(descriptor, "rb", closefd=False) as opened,
+                ):
+                    rows[path] = Row(chunk_file(opened, size_bytes, on_read).file_hash, file.signature)
+        # Content that the share publishes anyway holds no file. Without the manifest, that may be any content.
+        if not rows or (self.head is not None and self.manifest is None):
+            return []
+        published = {file.file_hash for file in self.manifest.files} if self.manifest else set()
+        return [path for path in find_copies(self.copy, ledger, rows) if rows[path].content not in published]
 
     def _is_in_group(self, path: str, file: ScannedFile, row: Row | None, on_read: OnRead) -> bool:
         """Whether a file has the content of its row, or else that of the head. Only a file of that size is read."""
@@ -125,7 +146,7 @@ class Previewer:
             return self.store.has_content(self.copy.group, opened, content, size_bytes, on_read)
         return False
 
-    def _git_warnings(self, files: list[str]) -> tuple[str, ...]:
+    def _git_warnings(self, files: Collection[str]) -> tuple[str, ...]:
         """Name the Git working trees that two-way sync would take in."""
         parent = self.copy.parent
         return tuple(

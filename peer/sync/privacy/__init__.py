@@ -4,8 +4,10 @@ A scan finds the entries that are ignored or may be private (`Scan.kept`), and a
 (`planning.consent`). Each gets a saved `Hold`. From then on the record decides, and no longer the rule:
 
 - `ledger` keeps the records current, and recognizes a held entry by its path or its inode. Every scan runs it.
-- `guard` recognizes it by its content, and also holds withdrawn content. `Hashing` runs `PrivacyGuard.check` on all that is about to be published, for
-  `share`, `send` and synced folders alike. A further reason that depends on content belongs in that method.
+- `copies` recognizes it by its content.
+- `guard` holds such copies, and withdrawn content. `Hashing` runs `PrivacyGuard.check` on all that is about to be
+  published, for `share`, `send` and synced folders alike.
+  A further reason that depends on content belongs in that method.
 - `scan_options` gives a scan what it needs of the record, and `databases` has the exception for KeePass.
 - `former_rules` keeps the ignore rules that have stopped applying.
 

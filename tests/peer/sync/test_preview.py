@@ -54,3 +54,17 @@ async def test_a_renamed_secret_is_not_listed(devices: Devices, tmp_path: Path) 
     (work / ".env").rename(work / "settings")
     write(work, added="added")
     assert await files_to_publish(ana, work) == ["added"]
+
+
+async def test_a_copy_of_a_held_file_is_not_listed(devices: Devices, tmp_path: Path) -> None:
+    ana = await devices.add("ana")
+    files = {"plan": "a plan", ".env": "secret", "settings": "secret", ".ssh/key": "a key", "copy": "a key"}
+    work = write(tmp_path / "work", files)
+    assert await files_to_publish(ana, work) == ["plan"]
+    assert await files_to_publish(ana, work, allow_secrets=[".env"]) == [".env", "plan", "settings"]
+    await ana.sync.add("boats/work", work)
+    assert await ana.file_paths("boats/work") == ["plan"]
+
+    await ana.sync.remove("boats/work")
+    write(work, {".env": "a plan", "second": "a plan"})  # The share publishes this content anyway.
+    assert await files_to_publish(ana, work) == ["second"]
