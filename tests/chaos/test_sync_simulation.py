@@ -31,8 +31,7 @@ def test_devices_converge_and_a_seed_always_gives_the_same_run() -> None:
 
 
 def test_seeds_that_have_found_faults_pass() -> None:
-    """One has a full disk during a review, and the other merges a lost version after a repeated withdrawal."""
-    simulate("--seed", "150102", "150219")
+    simulate("--seed", "150102", "150219", "150351", "150383", "150433")
 
 
 @pytest.mark.parametrize(

@@ -395,3 +395,18 @@ async def test_a_refused_share_answers_no_question(team: Team) -> None:
     await fails("secrets", team.ben.share(team.bens, replace=True))
     await team.ben_publishes_only_later_work()
     assert await team.ben.until_asked(KIND, 2) == asked
+
+
+@pytest.mark.parametrize("answer", ["share", "ignore", "restore"])
+async def test_an_answer_frees_the_path_from_which_a_change_became_a_conflict_copy(
+    team: Team, answer: Answer
+) -> None:
+    async with team.ben_is_out("removed"):
+        write(team.bens, {"a/0": "by ben"})
+    await team.ben.until_asked(KIND, 1)
+    write(team.anas, {"a/0": "by ana"})
+    await arrives(team.bens / "a/0", "by ana")
+    await team.ben.until_sync(lambda report: any("conflict" in one.paths[0] for one in report.questions))
+    await team.ben.sync.answer(SHARE, answer)
+    write(team.bens, {"a/0": "a later edit"})
+    await arrives(team.anas / "a/0", "a later edit")
