@@ -11,9 +11,10 @@ from peer.home.records import PublishedLoss
 from peer.manifest import Entry, FolderEntry, Manifest
 from peer.paths import parent_of, path_in_share, with_ancestors
 from peer.rpc.host import Host
+from peer.rpc.shares.collection import collect_available
+from peer.rpc.shares.edits import publish_restore, with_entries
 from peer.rpc.shares.files import announce_all_versions
 from peer.rpc.shares.history import fitting_entries
-from peer.rpc.shares.restore import collect_available, publish_restore, with_entries
 from peer.rpc.shares.versions import read_history
 from peer.storage.store import Store
 from peer.sync.planning.published_losses import state_of, unchanged_in

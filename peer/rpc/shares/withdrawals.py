@@ -18,8 +18,8 @@ from peer.download.errors import share_label
 from peer.manifest import FileEntry, Manifest
 from peer.paths import conflict_original_path, covering_path
 from peer.rpc.host import Count, Host, handles
+from peer.rpc.shares.edits import remove_paths
 from peer.rpc.shares.history import earlier_paths, fetch_manifests
-from peer.rpc.shares.restore import remove_paths
 from peer.rpc.shares.versions import read_history
 from peer.session.engine import Engine
 from peer.sharing.file_rights import FilePermissions

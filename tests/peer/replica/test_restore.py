@@ -95,7 +95,7 @@ async def test_a_replica_completes_a_version_with_a_restored_path(
 
     if is_announced_late:
         monkeypatch.setattr(
-            "peer.rpc.shares.restore.publish_manifest", publish_and_let_the_replica_find_no_peer
+            "peer.rpc.shares.edits.publish_manifest", publish_and_let_the_replica_find_no_peer
         )
     folder = await crew.add_replica("ben")
     _, second = await crew.share_two_versions()
