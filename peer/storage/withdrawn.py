@@ -15,7 +15,7 @@ them, and the version counts as whole without them.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import lru_cache
 from typing import Final, NamedTuple
 from weakref import WeakKeyDictionary
@@ -32,6 +32,7 @@ SHORT_BYTES_MAX: Final = 4 << 10
 # The memory in KiB and the passes of Argon2id, by the digest's last byte. The first cost is OWASP's for passwords.
 COSTS: Final = ((19_456, 2), (256, 1))
 _PREFILTER_BYTES: Final = 6
+_PROGRESS_DIGESTS: Final = 50
 _HASHES_CACHED: Final = 1 << 16
 
 
@@ -48,13 +49,17 @@ def _digest(group: GroupKey, file_hash: bytes, size_bytes: int, cost: int) -> by
     return _prefilter(file_hash, size_bytes) + hashed + bytes((cost,))
 
 
-def digests_of(group: GroupKey, files: Iterable[FileEntry]) -> list[bytes]:
+def digests_of(
+    group: GroupKey, files: Iterable[FileEntry], on_progress: Callable[[int, int], object] = lambda *_: None
+) -> list[bytes]:
     """Return a digest for each distinct content of the files, smallest first. Empty content gets none."""
     contents = sorted({(file.size_bytes, file.file_hash) for file in files if file.size_bytes})
-    return [
-        _digest(group, file_hash, size_bytes, cost=int(rank >= STRONG_DIGESTS_MAX))
-        for rank, (size_bytes, file_hash) in enumerate(contents)
-    ]
+    digests = []
+    for rank, (size_bytes, file_hash) in enumerate(contents, 1):
+        digests.append(_digest(group, file_hash, size_bytes, cost=int(rank > STRONG_DIGESTS_MAX)))
+        if rank % _PROGRESS_DIGESTS == 0:
+            on_progress(rank, len(contents))
+    return digests
 
 
 class _Match(NamedTuple):

@@ -63,14 +63,16 @@ async def remove(host: Host, shared: str) -> t.Done | r.Withdrawal:
 
 
 @handles(Client.purge)
-async def purge(host: Host, shared: str, file_id: Count | None, orphaned: bool) -> r.Withdrawal | t.Done:
+async def purge(
+    host: Host, shared: str, file_id: Count | None, orphaned: bool, on_note: r.OnNote
+) -> r.Withdrawal | t.Done:
     group, typed_name, path = parse_path_in_group(shared)
     if path:
         name, number = split_version(typed_name)
         _reject_version(number)
         if file_id is not None or orphaned:
             raise usage_error("--file-id and --orphaned are for a whole share. Nothing was changed.")
-        return await purge_paths(host, group, name, [path])
+        return await _until_head_is_stable(lambda: _purge_paths(host, group, name, [path], on_note))
     group, name = parse_shared_name(shared)
     if orphaned:
         await (await host.engine()).replicas.purge_orphans(group, name)
@@ -82,7 +84,7 @@ async def purge_paths(host: Host, group: str, name: str, paths: list[str]) -> r.
     """Delete files or directories from a folder, and withdraw every state that they have had. Raises `TrimaranError`."""
     if not paths or not all(paths):
         raise usage_error("Name the paths to purge. Nothing was changed.")
-    return await _until_head_is_stable(lambda: _purge_paths(host, group, name, paths))
+    return await _until_head_is_stable(lambda: _purge_paths(host, group, name, paths, log.debug))
 
 
 def _reject_version(number: int | None) -> None:
@@ -191,7 +193,9 @@ def _describe_kept_files(
     return [f"{format_names(paths)} can still be read in {_versions(numbers)}. {remedy}"]
 
 
-async def _purge_paths(host: Host, group: str, name: str, paths: list[str]) -> r.Withdrawal:
+async def _purge_paths(
+    host: Host, group: str, name: str, paths: list[str], on_note: r.OnNote
+) -> r.Withdrawal:
     engine = await host.engine()
     history = await _read(host, engine, group, name)
     head = history.versions[-1]
@@ -234,7 +238,7 @@ async def _purge_paths(host: Host, group: str, name: str, paths: list[str]) -> r
     revision = head.version_id
     if states:
         try:
-            revision = await _record(host, engine, head, states, number=0, is_enforced=True)
+            revision = await _record(host, engine, head, states, number=0, is_enforced=True, on_note=on_note)
         except TrimaranError as error:
             if is_present:
                 error.message += " The path was deleted from the current version."
@@ -257,11 +261,23 @@ async def _purge_paths(host: Host, group: str, name: str, paths: list[str]) -> r
 
 
 async def _record(
-    host: Host, engine: Engine, head: t.FileView, files: list[FileEntry], *, number: int, is_enforced: bool
+    host: Host,
+    engine: Engine,
+    head: t.FileView,
+    files: list[FileEntry],
+    *,
+    number: int,
+    is_enforced: bool,
+    on_note: r.OnNote = log.debug,
 ) -> int:
     """Withdraw the content of files, together with the version `number` unless that is 0. Return the revision."""
     group = engine.agent.credentials.require_group(head.group)
-    digests = await asyncio.to_thread(digests_of, group, files)
+    loop = asyncio.get_running_loop()
+
+    def report(done: int, total: int) -> None:
+        loop.call_soon_threadsafe(on_note, f"Withdrawing file {done:,} of {total:,}.")
+
+    digests = await asyncio.to_thread(digests_of, group, files, report)
     for index, batch in enumerate(list(batched(digests, DIGESTS_PER_WITHDRAWAL_MAX)) or [()]):
         version = 0 if index else number
         command = c.WithdrawContent(

@@ -70,6 +70,16 @@ async def test_a_purge_withdraws_every_state_and_keeps_the_other_history(
     assert "passwords" not in read(directory_of(ben))
 
 
+async def test_a_purge_of_many_files_reports_progress(ana: Device) -> None:
+    await edit(ana, **{f"many/{number}": f"file {number}" for number in range(50)})
+    await eventually(
+        lambda: ana.file_paths(SHARE), lambda paths: sum("many/" in path for path in paths) == 50
+    )
+    notes: list[str] = []
+    result = await ana.call(lambda client: client.purge(f"{SHARE}/many", on_note=notes.append))
+    assert (result.files, notes) == (50, ["Withdrawing file 50 of 50."])
+
+
 async def test_only_the_owner_and_admins_purge(devices: Devices, ana: Device) -> None:
     ben = await start_syncing(devices, "ben")
     await fails("denied", ben.purge(f"{SHARE}/budget"))

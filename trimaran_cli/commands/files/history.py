@@ -16,6 +16,7 @@ from trimaran_cli.commands.common.arguments import SharedName, SharedPath, Yes
 from trimaran_cli.commands.common.prompts import confirm
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.output import Output
+from trimaran_cli.progress import progress_notes
 
 from .ls import format_copies
 
@@ -201,7 +202,7 @@ def rm(
         confirm(f"This cannot be undone. Purge {shared} from {scope}?", yes=yes)
         client = common.client
         if keeps_current or path:
-            done = client.purge(shared, file_id=file_id, orphaned=orphaned)
+            done = client.purge(shared, file_id=file_id, orphaned=orphaned, on_note=progress_notes(out))
         else:
             done = _delete_and_purge(client, out, shared)
         effect = (
