@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from peer.home.holds import ALLOWED, EARLIER, GIT_IGNORED, GIT_TREE, SECRET, Hold
 from peer.home.records import FolderConfig, HeldChange, Selection
-from peer.paths import conflict_original_path, outermost_paths, path_in_share
+from peer.paths import outermost_paths, path_in_share
 from peer.patterns import DEFAULT_IGNORES, Patterns
 from peer.storage import git_trees
 from peer.storage.plan import Selector
@@ -55,7 +55,7 @@ class Answers:
             if kind in ACCIDENT_ANSWERS:
                 live.apply(transitions.end_accident)
             if kind == EARLIER:
-                await live.in_thread(_release_former_names, live, paths)
+                await live.in_thread(_release_vacated_paths, live, paths)
             if answer == "restore":
                 async with self._copies.suspended(live):
                     await self._rewinder.undo_held_changes(live, paths)
@@ -115,20 +115,10 @@ def _allow(live: LiveCopy, paths: list[str]) -> list[str]:
     return secrets
 
 
-def _release_former_names(live: LiveCopy, paths: list[str]) -> None:
-    """End the holds of the paths that these earlier changes had before, where the group's files may be by now. Blocks."""
-    holds = live.holds
-    answered = set(map(path_in_share, paths)) & holds.entries.keys()
-    originals = set(map(conflict_original_path, answered))
-    contents = {content for path in answered for content in holds.entries[path].contents}
-    inodes = {holds.entries[path].inode for path in answered} - {0}
-
-    def is_former(path: str, hold: Hold) -> bool:
-        is_same = path in originals or hold.inode in inodes or not contents.isdisjoint(hold.contents)
-        return hold.code == EARLIER and is_same and path not in answered
-
-    entries = {path: hold for path, hold in holds.entries.items() if not is_former(path, hold)}
-    live.save_holds(replace(holds, entries=entries))
+def _release_vacated_paths(live: LiveCopy, paths: list[str]) -> None:
+    ledger = Ledger(live.copy, live.holds, ScanOptions())
+    ledger.release_vacated(paths)
+    live.save_holds(ledger.result())
 
 
 def _allow_earlier_changes(live: LiveCopy, paths: list[str]) -> None:

@@ -11,7 +11,7 @@ from peer.home.records import WorkingCopy
 from peer.paths import base_name, path_in_share
 from peer.storage.index import Row
 from peer.storage.secret_files import name_reason
-from peer.sync.privacy.ledger import Ledger, derived_hold, size_mark
+from peer.sync.privacy.ledger import Ledger, derived_hold, has_path_expired, size_mark
 from trimaran.system.entries import link_status
 
 # People create a secret's file by copying such a template, so the two have the same content at first.
@@ -32,7 +32,7 @@ def find_copies(copy: WorkingCopy, ledger: Ledger, rows: Mapping[str, Row]) -> d
     for source, hold in list(ledger.entries.items()):
         if hold.kind != "file" or hold.code == ALLOWED or hold.is_undone or ledger.is_answered(source, hold):
             continue
-        if hold.code == SECRET or hold.size_bytes in sizes:
+        if not has_path_expired(hold) and (hold.code == SECRET or hold.size_bytes in sizes):
             ledger.record(source, hold)
         if ledger.entries[source].size_bytes in sizes:
             ledger.hash(source)

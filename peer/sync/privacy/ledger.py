@@ -45,6 +45,7 @@ from trimaran.system.files import open_regular_file
 from trimaran.system.mounts import mount_points
 
 ABSENT_SECONDS_MAX: Final = 86_400.0
+_LONG_AGO: Final = 1.0  # A Unix time.
 HASHED_BYTES_MAX: Final = 1 << 20  # A larger file is hashed only once another file has its size.
 CONTENTS_MAX: Final = 8  # For each file.
 INNER_FILES_MAX: Final = 1_000  # For each directory that is kept back.
@@ -199,6 +200,22 @@ class Ledger:
             if hold.code != EARLIER or not allowed.match(path, is_folder=hold.kind == "folder")
         }
 
+    def release_vacated(self, answered: Iterable[str]) -> None:
+        """Free the paths that earlier changes have left, once the user has answered for the remaining ones.
+
+        The group's files may be there by now. The content of a change stays held, unless the answer has covered it.
+        """
+        covered = {path: self.entries[path] for path in self.entries.keys() & map(path_in_share, answered)}
+        contents = {content for hold in covered.values() for content in hold.contents}
+        inodes = {hold.inode for hold in covered.values()} - {0}
+        for path, hold in list(self.entries.items()):
+            if hold.code != EARLIER or path in covered:
+                continue
+            if hold.inode in inodes or not contents.isdisjoint(hold.contents):
+                del self.entries[path]
+            elif hold.absent_since:
+                self.entries[path] = replace(hold, absent_since=_LONG_AGO)
+
     def release(self, paths: Iterable[str]) -> None:
         """Forget the records at and below paths of the index."""
         released = set(map(path_in_share, paths))
@@ -272,7 +289,7 @@ class Ledger:
         """Whether a record holds its own path, which has this row and this change."""
         if (
             not hold.asks
-            or _has_expired(hold)
+            or has_path_expired(hold)
             or self.is_answered(path, hold, is_folder=hold.kind == "folder")
         ):
             return False
@@ -342,7 +359,7 @@ class Ledger:
             is_replaced = hold.is_undone or hold.kind == "deleted"
             if hold.kind != "entries" and covering_path(path, skipped):
                 if (hold.code == ALLOWED and path in skipped) or (
-                    _has_expired(hold) and not (hold.asks and hold.code != GIT_IGNORED and hold.contents)
+                    has_path_expired(hold) and not (hold.asks and hold.code != GIT_IGNORED and hold.contents)
                 ):
                     del self.entries[inner]
                 elif not is_replaced:
@@ -362,7 +379,7 @@ class Ledger:
             return True
         if hold.code in (GIT_TREE, GIT_IGNORED) and self.is_answered(path, hold):
             return hold.code == GIT_IGNORED or self._options.synced is not None
-        return _has_expired(hold) and not (hold.asks and hold.contents)
+        return has_path_expired(hold) and not (hold.asks and hold.contents)
 
 
 def derived_hold(source: Hold, reason: str) -> Hold:
@@ -451,5 +468,5 @@ def _absent(hold: Hold) -> Hold:
     return replace(_with_size_mark(hold), absent_since=hold.absent_since or time.time())
 
 
-def _has_expired(hold: Hold) -> bool:
+def has_path_expired(hold: Hold) -> bool:
     return bool(hold.absent_since) and time.time() - hold.absent_since > ABSENT_SECONDS_MAX

@@ -410,3 +410,16 @@ async def test_an_answer_frees_the_path_from_which_a_change_became_a_conflict_co
     await team.ben.sync.answer(SHARE, answer)
     write(team.bens, {"a/0": "a later edit"})
     await arrives(team.anas / "a/0", "a later edit")
+
+
+async def test_an_answer_frees_the_path_of_a_stashed_change_but_not_its_content(team: Team) -> None:
+    async with team.ben_is_out("removed"):
+        write(team.bens, {"a/0": "stashed", "b/0": "stashed too", "c/0": "answered"})
+    await team.ben.until_asked(KIND, 3)
+    write(team.bens, {path: FILES[path] for path in ("a/0", "b/0")})
+    await team.ben.until_asked(KIND, 1)
+    await team.ben.sync.answer(SHARE, "restore")
+    await team.agree_on(FILES)
+    write(team.bens, {"a/0": "a new 1", "b/0": "stashed too"})
+    await arrives(team.anas / "a/0", "a new 1")
+    assert (await team.ben.until_asked(KIND, 1)).paths == [(team.bens / "b/0").as_posix()]
