@@ -43,6 +43,7 @@ from peer.sharing.cleanup import Cleaner
 from peer.sharing.copy_check import CopyCheck
 from peer.sharing.fetcher import Fetcher, MetadataClient
 from peer.sharing.offers import Offers
+from peer.sharing.pending_edits import PendingEdits
 from peer.sharing.server import PieceServer
 from peer.storage.history import History
 from peer.storage.index import Index, TrashRow
@@ -151,6 +152,7 @@ class Engine:
         self.offers = offers = Offers(
             agent, store, self.swarms, self.connections, self.authorizer, tasks, lambda: self.server.recheck()
         )
+        self.pending_edits = PendingEdits(agent, store, offers, tasks)
         self.cached_versions = ServedVersions(agent, store, offers, settings.ca, settings.cache_root)
         self.cleaner = Cleaner(agent, store, trash, self.history, self.file_threads, self._content_in_use)
         response_budget = ResponseBudget()
@@ -249,6 +251,7 @@ class Engine:
         await self.sync.copies.load()
         await self.replicas.load()
         await self.offers.load()
+        await self.pending_edits.start()
         await self.sync.watch(self.timings.first_scan_wait_seconds)
         self.tasks.supervise("the cleanup of unused data", self.cleaner.run)
         self.tasks.supervise("the upkeep of the history store", self.cleaner.keep_absorbing)
@@ -351,6 +354,7 @@ class Engine:
         """Return the manifest ids and the file hashes that the cleaner must keep."""
         manifest_ids, file_hashes = self.readings.cached_content()
         manifest_ids |= {download.version.manifest_id for download in self.downloads.active}
+        manifest_ids |= {edit.manifest_id for edit in self.pending_edits.edits}
         return (
             manifest_ids | self.replicas.needed_manifests(),
             file_hashes | self.cached_versions.chunked_hashes(),

@@ -18,6 +18,7 @@ from peer.rpc.shares.collection import collect_files, hashes_of_files
 from peer.rpc.shares.files import get_with_consent
 from peer.rpc.shares.versions import read_history
 from peer.session.engine import Engine
+from peer.sharing.pending_edits import PendingEdit
 from peer.sharing.publish import publish_manifest
 from peer.storage.withdrawn import WithdrawnContent
 from peer.sync.planning.situation import Presence
@@ -107,19 +108,21 @@ async def _publish_edit(
         lineage = next_lineage(engine.agent.views.timeline(key), head.lineage, [head.lineage])
         stamped = await asyncio.to_thread(manifest.stamped, parent, lineage.stamp)
         try:
-            published = await publish_manifest(
-                engine.agent,
-                engine.store,
-                engine.offers,
-                key,
-                head.name,
-                stamped,
-                parent_id=head.version_id,
-                message=message,
-                is_restore=is_restore,
-                lineage=lineage,
-                withdrawn_revision=head.withdrawn_revision,
-            )
+            async with engine.pending_edits.recording(PendingEdit(key, head.name, stamped.id)):
+                published = await publish_manifest(
+                    engine.agent,
+                    engine.store,
+                    engine.offers,
+                    key,
+                    head.name,
+                    stamped,
+                    parent_id=head.version_id,
+                    message=message,
+                    is_restore=is_restore,
+                    lineage=lineage,
+                    withdrawn_revision=head.withdrawn_revision,
+                )
+                await engine.offers.offer(key, published, stamped)
             break
         except TrimaranError as error:
             # If a tracker has restarted meanwhile, the version only needs a stamp of the new timeline.
@@ -127,7 +130,6 @@ async def _publish_edit(
                 raise
     command = "`restore`" if is_restore else "`rm`"
     log.info("published %s/%s@%d for %s: %r", head.group, head.name, published.version, command, message)
-    await engine.offers.offer(key, published, stamped)
     await engine.offers.flush()
     return published
 

@@ -12,6 +12,7 @@ from testkit.files import write
 from testkit.peers.devices import fails, fast
 from testkit.peers.replicas import BIG, Crew
 from testkit.waiting import eventually, until
+from trimaran.errors import UnfinishedError
 
 
 async def test_a_deleted_share_is_restored_from_a_working_copy(crew: Crew) -> None:
@@ -125,3 +126,20 @@ async def test_a_path_without_a_version_is_rejected_with_the_right_form(crew: Cr
     for typed, suggested in (("docs/notes@1", "model@1/docs/notes"), ("notes", "model@N/notes")):
         error = await fails("usage", crew["ana"].restore(f"boats/model/{typed}"))
         assert error.hint.endswith(f"boats/{suggested}")
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+async def test_a_version_is_offered_although_its_command_was_cut_off(
+    crew: Crew, monkeypatch: pytest.MonkeyPatch, restarts: bool
+) -> None:
+    async def publish_and_lose_the_response(*arguments: Any, **options: Any) -> Any:
+        await publish_manifest(*arguments, **options)
+        raise UnfinishedError("The response was lost.", code="outcome-unknown")
+
+    monkeypatch.setattr("peer.rpc.shares.edits.publish_manifest", publish_and_lose_the_response)
+    ana = crew["ana"]
+    await ana.share(write(crew.directory / "model", kept=b"kept", notes=b"notes"), "boats")
+    await fails("outcome-unknown", ana.rm("boats/model/notes"))
+    if restarts:
+        await ana.restart()
+    assert await crew.fetch("model") == {"kept": b"kept"}

@@ -1,0 +1,96 @@
+"""Offers a version that `rm PATH` or `restore PATH` has published, even if the command was cut off.
+
+No other device has that version's manifest, and no working copy remembers the publish. Without this record, a crash or a
+lost response would leave the share with a current version that nobody can read.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from typing import Final
+
+import msgspec
+from msgspec import Struct
+
+from cluster.client.errors import TrackerError
+from peer.errors import is_rejection
+from peer.home.records import GroupKey
+from peer.home.saved_setting import SavedSetting
+from peer.sharing.offers import Offers
+from peer.storage.store import Store
+from peer.supervision.supervisor import Supervisor
+from peer.tracker.agent import TrackerAgent
+from peer.tracker.retries import retry_seconds
+
+SETTING: Final = "pending-edits"
+
+
+class PendingEdit(Struct, frozen=True):
+    group: GroupKey
+    name: str
+    manifest_id: str
+
+
+@dataclass(eq=False)
+class PendingEdits:
+    """Use only from the event loop."""
+
+    _agent: TrackerAgent
+    _store: Store
+    _offers: Offers
+    _tasks: Supervisor
+
+    def __post_init__(self) -> None:
+        self.edits: list[PendingEdit] = []
+        self._setting = SavedSetting(
+            self._store.database, SETTING, lambda: msgspec.msgpack.encode(self.edits)
+        )
+
+    async def start(self) -> None:
+        self.edits = await asyncio.to_thread(self._setting.load, list[PendingEdit]) or []
+        for edit in self.edits:
+            self._tasks.start(self._settle(edit))
+
+    @asynccontextmanager
+    async def recording(self, edit: PendingEdit) -> AsyncIterator[None]:
+        """Remember an edit while the block publishes and offers it. If that fails, finish it in the background."""
+        self.edits.append(edit)
+        try:
+            await self._save()
+            yield
+        except BaseException:
+            self._tasks.start(self._settle(edit))
+            raise
+        await self._forget(edit)
+
+    async def _settle(self, edit: PendingEdit) -> None:
+        for attempt in itertools.count(1):
+            await asyncio.sleep(retry_seconds(attempt))  # The request may still be on its way.
+            try:
+                await self._offer_if_listed(edit)
+                break
+            except (TrackerError, OSError) as error:
+                if isinstance(error, TrackerError) and is_rejection(error):
+                    break
+        await self._forget(edit)
+
+    async def _offer_if_listed(self, edit: PendingEdit) -> None:
+        agent, group = self._agent, edit.group
+        listed = (await agent.client.list_versions(group.name, edit.name)).versions
+        own = [one for one in listed if (one.manifest_id, one.shared_by) == (edit.manifest_id, agent.user)]
+        manifest = await asyncio.to_thread(self._store.manifest, edit.manifest_id)
+        if own and manifest is not None and agent.credentials.group_id(group.name) == group.id:
+            await agent.views.refresh(group, edit.name)
+            await self._offers.offer(group, own[-1], manifest)
+
+    async def _forget(self, edit: PendingEdit) -> None:
+        self.edits.remove(edit)
+        await self._save()
+
+    async def _save(self) -> None:
+        self._setting.mark_changed()
+        await self._setting.save()
