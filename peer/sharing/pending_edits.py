@@ -51,8 +51,8 @@ class PendingEdits:
         )
 
     async def start(self) -> None:
-        self.edits = await asyncio.to_thread(self._setting.load, list[PendingEdit]) or []
-        for edit in self.edits:
+        for edit in await asyncio.to_thread(self._setting.load, list[PendingEdit]) or ():
+            self.edits.append(edit)
             self._tasks.start(self._settle(edit))
 
     @asynccontextmanager

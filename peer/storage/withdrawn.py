@@ -118,10 +118,18 @@ class WithdrawnContent:
         """Return when content was last withdrawn, or 0. A readmission is one editor's word, and no other user's consent."""
         return max((match.withdrawal.revision for match in self._matches(file_hash, size_bytes)), default=0)
 
-    def files_in(self, manifest: Manifest) -> list[FileEntry]:
-        """Return the files whose content is withdrawn, with or without enforcement."""
-        found = self._in_pages(manifest.pages)
-        return [file for file, matches in found if not all(match.is_readmitted for match in matches)]
+    def files_in(self, manifest: Manifest, *, version_id: int = 0) -> list[FileEntry]:
+        """Return the files whose content is withdrawn, with or without enforcement.
+
+        Pass the `version_id` from which they come, unless that was withdrawn too. Without enforcement, a withdrawal takes
+        nothing from a later version, whose files it covers only if its author could not read that version.
+        """
+
+        def applies(match: _Match) -> bool:
+            is_spared = not match.withdrawal.is_enforced and match.withdrawal.version_id < version_id
+            return not (match.is_readmitted or is_spared)
+
+        return [file for file, matches in self._in_pages(manifest.pages) if any(map(applies, matches))]
 
     def blocks(self, file_hash: bytes, size_bytes: int | None, *, since: int | None = None) -> bool:
         """Whether content must not be served. Content of an unknown size cannot be cleared."""

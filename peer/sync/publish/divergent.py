@@ -63,10 +63,11 @@ class DivergentVersions:
                 shareable, copy, lambda: merge_folders(ours, theirs, lineage.stamp)
             )
         if withdrawn.withdrawals:
+            lost_id = step.ours if fate_of(versions[0], situation.known) is Fate.LOST else 0
             manifest = await asyncio.to_thread(
-                self._without_withdrawn, copy, manifest, withdrawn, lineage, situation.history or ()
+                self._without_withdrawn, copy, manifest, withdrawn, lineage, situation.history or (), lost_id
             )
-            if fate_of(versions[0], situation.known) is Fate.LOST:
+            if lost_id:
                 await self._relist_own_files(copy, versions[1], ours.manifest, manifest, withdrawn)
         pending = PendingPublish(
             parent_id=step.parent_id,
@@ -86,16 +87,17 @@ class DivergentVersions:
         withdrawn: WithdrawnContent,
         lineage: Lineage,
         history: Sequence[t.FileView],
+        lost_id: int,
     ) -> Manifest:
         """Return a merge without the withdrawn files that a lost version has brought. Blocks. Raises `TrimaranError`.
 
         The device that withdrew a skipped version may have lacked its manifest, so its files also count by their stamp.
         """
         stamps = {withdrawal.skipped_stamp for withdrawal in withdrawn.withdrawals} - {0}
-        suspects = withdrawn.files_in(merged)
+        removed_ids = {withdrawal.version_id for withdrawal in withdrawn.withdrawals}
+        suspects = withdrawn.files_in(merged, version_id=0 if lost_id in removed_ids else lost_id)
         suspects += (file for file in (merged.files if stamps else ()) if origin_stamp(file) in stamps)
         # Without enforcement, a withdrawal takes nothing from the versions that are rightly listed.
-        removed_ids = {withdrawal.version_id for withdrawal in withdrawn.withdrawals}
         listed = [version for version in history if version.version_id not in removed_ids]
         file_hashes = {file.file_hash for file in suspects}
         unlisted = hashes_missing_from(self._store, file_hashes, [version.manifest_id for version in listed])

@@ -78,3 +78,15 @@ def test_a_withdrawal_without_enforcement_blocks_nothing() -> None:
     content = WithdrawnContent(GROUP, [record(secret, is_enforced=False), record(digests=b"\xff" * 16)])
     assert content.digests(secret.file_hash, secret.size_bytes)
     assert not content.blocks(secret.file_hash, secret.size_bytes)
+
+
+@pytest.mark.usefixtures("memory_costs")
+@pytest.mark.parametrize(
+    ("is_enforced", "version_id", "applies"),
+    [(True, 6, True), (False, 6, False), (False, 4, True), (False, 0, True)],
+)
+def test_only_enforcement_takes_files_from_a_later_version(
+    is_enforced: bool, version_id: int, applies: bool
+) -> None:
+    content = WithdrawnContent(GROUP, [record(file(b"plan"), is_enforced=is_enforced, version_id=5)])
+    assert bool(content.files_in(Manifest.of("folder", [file(b"plan")]), version_id=version_id)) == applies
