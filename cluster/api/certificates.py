@@ -13,7 +13,7 @@ import hashlib
 import ssl
 import tempfile
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from pathlib import Path
 from typing import Protocol, cast
 
@@ -79,11 +79,6 @@ def read_file(path: Path, what: str) -> bytes:
         return read_text_file(path).encode()
     except (OSError, NotTextError) as error:
         raise CertificateError(f"cannot read the {what} {path}: {_reason(error)}") from error
-
-
-def _ca_data(path: Path) -> str:
-    """Return a CA file as `ssl` takes it: in ASCII, and not empty, which would stand for the system's CAs."""
-    return read_text_file(path).encode("ascii", "ignore").decode() + "\n"
 
 
 @contextmanager
@@ -236,7 +231,8 @@ def tracker_context(ca: Path | None, client_certificate: tuple[Path, Path] | Non
     replaces the host name check with a role check.
     """
     try:
-        context = ssl.create_default_context(cadata=_ca_data(ca) if ca else None)
+        with _for_openssl(ca) if ca else nullcontext() as cafile:
+            context = ssl.create_default_context(ssl.Purpose.SERVER_AUTH, cafile=cafile)
     except (OSError, NotTextError) as error:
         raise CertificateError(f"cannot use {ca} as the cluster's CA: {_reason(error)}") from error
     context.minimum_version = ssl.TLSVersion.TLSv1_2
@@ -296,7 +292,8 @@ def trust_cas(context: ssl.SSLContext, ca: Path, own_certificate: Path) -> None:
     here, because the cluster identifies nodes, operators and peers by their own keys.
     """
     try:
-        context.load_verify_locations(cadata=_ca_data(ca))
+        with _for_openssl(ca) as cafile:
+            context.load_verify_locations(cafile=cafile)
         chain = parse_certificates(own_certificate.read_bytes())
         if chain and chain[-1].subject == chain[-1].issuer:
             context.load_verify_locations(cadata=chain[-1].public_bytes(serialization.Encoding.DER))
