@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
@@ -16,6 +17,7 @@ from typing import Final
 import msgspec
 from msgspec import Struct
 
+from cluster.api import types as t
 from cluster.client.errors import TrackerError
 from peer.errors import is_rejection
 from peer.home.records import GroupKey
@@ -27,11 +29,13 @@ from peer.tracker.agent import TrackerAgent
 from peer.tracker.retries import retry_seconds
 
 SETTING: Final = "pending-edits"
+IN_FLIGHT_SECONDS_MAX: Final = 120.0  # The time after which a request is assumed to have been lost.
 
 
 class PendingEdit(Struct, frozen=True):
+    user: str
     group: GroupKey
-    name: str
+    parent: t.FileView
     manifest_id: str
 
 
@@ -53,7 +57,8 @@ class PendingEdits:
     async def start(self) -> None:
         for edit in await asyncio.to_thread(self._setting.load, list[PendingEdit]) or ():
             self.edits.append(edit)
-            self._tasks.start(self._settle(edit))
+            if edit.user == self._agent.user:
+                self._tasks.start(self._settle(edit))
 
     @asynccontextmanager
     async def recording(self, edit: PendingEdit) -> AsyncIterator[None]:
@@ -68,24 +73,30 @@ class PendingEdits:
         await self._forget(edit)
 
     async def _settle(self, edit: PendingEdit) -> None:
+        deadline = time.monotonic() + IN_FLIGHT_SECONDS_MAX
         for attempt in itertools.count(1):
-            await asyncio.sleep(retry_seconds(attempt))  # The request may still be on its way.
+            await asyncio.sleep(retry_seconds(attempt))
             try:
-                await self._offer_if_listed(edit)
-                break
-            except (TrackerError, OSError) as error:
-                if isinstance(error, TrackerError) and is_rejection(error):
+                if await self._offer_if_listed(edit) or time.monotonic() > deadline:
                     break
+            except (TrackerError, OSError) as error:
+                if isinstance(error, TrackerError) and error.code == "not-found":
+                    break
+                if isinstance(error, TrackerError) and is_rejection(error):
+                    return  # The next start tries again, when the user may have logged in.
         await self._forget(edit)
 
-    async def _offer_if_listed(self, edit: PendingEdit) -> None:
-        agent, group = self._agent, edit.group
-        listed = (await agent.client.list_versions(group.name, edit.name)).versions
-        own = [one for one in listed if (one.manifest_id, one.shared_by) == (edit.manifest_id, agent.user)]
+    async def _offer_if_listed(self, edit: PendingEdit) -> bool:
+        """Return whether the parent has a successor, so that the outcome is final."""
+        agent, group, parent = self._agent, edit.group, edit.parent
+        listed = (await agent.client.list_versions(group.name, parent.name, file_id=parent.share_id)).versions
         manifest = await asyncio.to_thread(self._store.manifest, edit.manifest_id)
-        if own and manifest is not None and agent.credentials.group_id(group.name) == group.id:
-            await agent.views.refresh(group, edit.name)
-            await self._offers.offer(group, own[-1], manifest)
+        expected = parent.version_id, edit.manifest_id, edit.user
+        for version in listed:
+            if manifest and (version.parent_id, version.manifest_id, version.shared_by) == expected:
+                await agent.views.refresh(group, version.name)
+                await self._offers.offer(group, version, manifest)
+        return listed[-1].version_id != parent.version_id
 
     async def _forget(self, edit: PendingEdit) -> None:
         self.edits.remove(edit)

@@ -108,7 +108,7 @@ async def _publish_edit(
         lineage = next_lineage(engine.agent.views.timeline(key), head.lineage, [head.lineage])
         stamped = await asyncio.to_thread(manifest.stamped, parent, lineage.stamp)
         try:
-            async with engine.pending_edits.recording(PendingEdit(key, head.name, stamped.id)):
+            async with engine.pending_edits.recording(PendingEdit(engine.agent.user, key, head, stamped.id)):
                 published = await publish_manifest(
                     engine.agent,
                     engine.store,

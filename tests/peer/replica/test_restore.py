@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import shutil
 from typing import Any
 
@@ -128,18 +129,27 @@ async def test_a_path_without_a_version_is_rejected_with_the_right_form(crew: Cr
         assert error.hint.endswith(f"boats/{suggested}")
 
 
-@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize("then", ["nothing", "a restart", "a rename", "the request arrives"])
 async def test_a_version_is_offered_although_its_command_was_cut_off(
-    crew: Crew, monkeypatch: pytest.MonkeyPatch, restarts: bool
+    crew: Crew, monkeypatch: pytest.MonkeyPatch, then: str
 ) -> None:
-    async def publish_and_lose_the_response(*arguments: Any, **options: Any) -> Any:
-        await publish_manifest(*arguments, **options)
+    requests = []
+
+    async def lose_the_response(*arguments: Any, **options: Any) -> Any:
+        requests.append(publish_manifest(*arguments, **options))
+        if then != "the request arrives":
+            await requests.pop()
         raise UnfinishedError("The response was lost.", code="outcome-unknown")
 
-    monkeypatch.setattr("peer.rpc.shares.edits.publish_manifest", publish_and_lose_the_response)
-    ana = crew["ana"]
-    await ana.share(write(crew.directory / "model", kept=b"kept", notes=b"notes"), "boats")
+    monkeypatch.setattr("peer.rpc.shares.edits.publish_manifest", lose_the_response)
+    ana, name = crew["ana"], "model"
+    await ana.share(write(crew.directory / name, kept=b"kept", notes=b"notes"), "boats")
     await fails("outcome-unknown", ana.rm("boats/model/notes"))
-    if restarts:
+    if then == "a restart":
         await ana.restart()
-    assert await crew.fetch("model") == {"kept": b"kept"}
+    elif then == "a rename":
+        await ana.mv("boats/model", name := "renamed")
+    elif requests:
+        await asyncio.sleep(2)
+        await requests.pop()
+    assert await crew.fetch(name) == {"kept": b"kept"}
