@@ -65,6 +65,8 @@ class Previewer:
         ledger = self._ledger(found, options)
         present = {path: change for path, change in changes.items() if change is not None}
         held = ledger.held_changes(present | dict.fromkeys(found.folders[1:], FOLDER_ROW), rows)
+        visible, skipped = {*found.files, *found.folders}, {*found.ignored, *found.issues}
+        ledger.expire_unconfirmed(None, visible, skipped, sees_deletions=False)
         files: dict[str, ScannedFile] = {}
         for path, change in changes.items():
             is_selected = path == copy.top or selector.selects(path)

@@ -8,6 +8,7 @@ from typing import Any
 
 from testkit.files import write
 from testkit.peers.devices import Device, Devices
+from testkit.waiting import eventually
 
 
 async def files_to_publish(device: Device, path: Path, **options: Any) -> list[str]:
@@ -37,6 +38,7 @@ async def test_the_files_that_the_group_has_are_not_listed(devices: Devices, tmp
     ana, ben = await devices.add("ana"), await devices.add("ben")
     anas = write(tmp_path / "anas", same="same", edited="first")
     await ana.sync.add("boats/work", anas)
+    await eventually(lambda: ben.log("boats/work"), lambda versions: versions[-1].seeders)
     bens = write(tmp_path / "bens", same="same", edited="other", added="added")
     assert await files_to_publish(ben, bens) == ["added", "edited"]
 
@@ -68,3 +70,10 @@ async def test_a_copy_of_a_held_file_is_not_listed(devices: Devices, tmp_path: P
     await ana.sync.remove("boats/work")
     write(work, {".env": "a plan", "second": "a plan"})  # The share publishes this content anyway.
     assert await files_to_publish(ana, work) == ["second"]
+
+
+async def test_an_edited_file_is_listed_when_its_exclusion_ends(devices: Devices, tmp_path: Path) -> None:
+    ana, work = await devices.add("ana"), write(tmp_path / "work", plan="plan", salaries="2026")
+    await ana.share(work, exclude=["salaries"])
+    write(work, salaries="2027")
+    assert await files_to_publish(ana, work, reset=["exclude"], is_share=True) == ["salaries"]
