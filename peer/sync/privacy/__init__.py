@@ -12,5 +12,5 @@ A scan finds the entries that are ignored or may be private (`Scan.kept`), and a
 - `former_rules` keeps the ignore rules that have stopped applying.
 
 Only an answer, or the option that stands for it, ends a hold. The path of an entry that is gone is free again after a day,
-but its content is not.
+but its content is not. An answer about earlier changes also frees the paths that have the group's files again.
 """

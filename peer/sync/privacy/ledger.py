@@ -201,20 +201,24 @@ class Ledger:
         }
 
     def release_vacated(self, answered: Iterable[str]) -> None:
-        """Free the paths that earlier changes have left, once the user has answered for the remaining ones.
+        """Stop holding what an answer about earlier changes has covered under their former paths.
 
-        The group's files may be there by now. The content of a change stays held, unless the answer has covered it.
+        The paths that have the group's files again are freed too. The content of an unanswered change stays held.
         """
         covered = {path: self.entries[path] for path in self.entries.keys() & map(path_in_share, answered)}
-        contents = {content for hold in covered.values() for content in hold.contents}
-        inodes = {hold.inode for hold in covered.values()} - {0}
+        contents = {one for hold in covered.values() for one in (*hold.contents, size_mark(hold.size_bytes))}
+        inodes = {hold.inode for hold in covered.values()}
         for path, hold in list(self.entries.items()):
             if hold.code != EARLIER or path in covered:
                 continue
-            if hold.inode in inodes or not contents.isdisjoint(hold.contents):
-                del self.entries[path]
-            elif hold.absent_since:
-                self.entries[path] = replace(hold, absent_since=_LONG_AGO)
+            rest = tuple(content for content in hold.contents if content not in contents)
+            is_replaced = hold.absent_since and os.path.lexists(f"{self._copy.path}/{path}")
+            self.entries[path] = replace(
+                hold,
+                contents=rest,
+                inode=0 if hold.inode in inodes else hold.inode,
+                absent_since=_LONG_AGO if is_replaced or (hold.contents and not rest) else hold.absent_since,
+            )
 
     def release(self, paths: Iterable[str]) -> None:
         """Forget the records at and below paths of the index."""

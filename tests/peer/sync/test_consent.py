@@ -423,3 +423,18 @@ async def test_an_answer_frees_the_path_of_a_stashed_change_but_not_its_content(
     write(team.bens, {"a/0": "a new 1", "b/0": "stashed too"})
     await arrives(team.anas / "a/0", "a new 1")
     assert (await team.ben.until_asked(KIND, 1)).paths == [(team.bens / "b/0").as_posix()]
+
+
+async def test_an_answer_frees_no_file_that_was_moved_aside(team: Team, tmp_path: Path) -> None:
+    async with team.ben_is_out("removed"):
+        write(team.bens, {"a/new": "a template", "c/new": "a template"})
+    await team.ben.until_asked(KIND, 2)
+    write(team.bens, {"a/new": "never agreed"})
+    await team.ben_publishes_only_later_work()
+    aside = (team.bens / "a/new").rename(tmp_path / "aside")
+    await team.ben.until_asked(KIND, 1)
+    await team.ben.sync.answer(SHARE, "ignore")
+    aside.write_text("edited meanwhile")
+    aside.rename(team.bens / "a/new")
+    await team.ben.until_asked(KIND, 1)
+    await team.ben_publishes_only_later_work("even later")
