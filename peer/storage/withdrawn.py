@@ -121,12 +121,13 @@ class WithdrawnContent:
     def files_in(self, manifest: Manifest, *, version_id: int = 0) -> list[FileEntry]:
         """Return the files whose content is withdrawn, with or without enforcement.
 
-        Pass the `version_id` from which they come, unless that was withdrawn too. Without enforcement, a withdrawal takes
-        nothing from a later version, whose files it covers only if its author could not read that version.
+        Pass the `version_id` from which they come, unless that was withdrawn too. If the author of an unenforced withdrawal
+        could not read every version, the record may cover the files of a later one by mistake, and does not apply.
         """
 
         def applies(match: _Match) -> bool:
-            is_spared = not match.withdrawal.is_enforced and match.withdrawal.version_id < version_id
+            record = match.withdrawal
+            is_spared = record.has_unread and not record.is_enforced and record.version_id < version_id
             return not (match.is_readmitted or is_spared)
 
         return [file for file, matches in self._in_pages(manifest.pages) if any(map(applies, matches))]

@@ -121,7 +121,8 @@ class WithdrawContent(Command, Operation[Done], tag="content.withdraw"):
 
     `head_id` must be the `version_id` of the current version, so that no version with that content has appeared since
     the caller looked. A nonzero `version` is removed, which its author, the file's owner and admins may do. Without it,
-    the caller must be an editor. Only the file's owner and admins may set `is_enforced`.
+    the caller must be an editor. Only the file's owner and admins may set `is_enforced`. `has_unread` says that the
+    caller could not read every listed version.
     """
 
     min_cluster_version = CLUSTER_VERSION_1_3
@@ -132,6 +133,7 @@ class WithdrawContent(Command, Operation[Done], tag="content.withdraw"):
     digests: Annotated[bytes, InRequest(Digests)] = b""
     version: Annotated[int, InRequest(Number)] = 0
     is_enforced: bool = False
+    has_unread: bool = False
     actor: str = ""
     at_ms: Milliseconds = 0
     token_expiry_ms: Milliseconds = 0

@@ -29,6 +29,8 @@ class Withdrawal(Struct, frozen=True):
     - `skipped_stamp`: the stamp of that version if no other listed version included it, or else 0.
     - `is_enforced`: whether devices refuse to serve the content, even for a listed version. Otherwise they only ask
       their users before they publish it.
+    - `has_unread`: whether its author could not read every listed version. The digests may then cover files of other
+      versions, or lack those of the removed one.
     - `digests`: 16 bytes for each content that is withdrawn.
     - `readmitted`: the digests that an editor has taken out of `digests`, in order to publish their content again.
     """
@@ -39,6 +41,7 @@ class Withdrawal(Struct, frozen=True):
     version_id: NonNegativeInt64 = 0
     skipped_stamp: NonNegativeInt64 = 0
     is_enforced: bool = False
+    has_unread: bool = False
     digests: Digests = b""
     readmitted: Digests = b""
 

@@ -159,11 +159,11 @@ async def _withdraw_version(host: Host, group: str, name: str, number: int) -> r
     # A version that could not be read may have the same content, and must not lose it.
     is_enforced = not unread and await _may_enforce(host, engine, head)
     try:
-        revision = await _record(host, engine, head, exclusive, number=number, is_enforced=is_enforced)
+        revision = await _record(host, engine, history, exclusive, number=number, is_enforced=is_enforced)
     except TrimaranError as error:
         if error.code != "over-limit" or not exclusive:
             raise
-        revision, exclusive = await _record(host, engine, head, [], number=number, is_enforced=False), []
+        revision, exclusive = await _record(host, engine, history, [], number=number, is_enforced=False), []
         warnings.append(
             f"Its files were not recorded, so a copy of them may be shared again. {error.message}"
         )
@@ -238,7 +238,9 @@ async def _purge_paths(
     revision = head.version_id
     if states:
         try:
-            revision = await _record(host, engine, head, states, number=0, is_enforced=True, on_note=on_note)
+            revision = await _record(
+                host, engine, history, states, number=0, is_enforced=True, on_note=on_note
+            )
         except TrimaranError as error:
             if is_present:
                 error.message += " The path was deleted from the current version."
@@ -263,7 +265,7 @@ async def _purge_paths(
 async def _record(
     host: Host,
     engine: Engine,
-    head: t.FileView,
+    history: _History,
     files: list[FileEntry],
     *,
     number: int,
@@ -271,6 +273,7 @@ async def _record(
     on_note: r.OnNote = log.debug,
 ) -> int:
     """Withdraw the content of files, together with the version `number` unless that is 0. Return the revision."""
+    head = history.versions[-1]
     group = engine.agent.credentials.require_group(head.group)
     loop = asyncio.get_running_loop()
 
@@ -281,7 +284,13 @@ async def _record(
     for index, batch in enumerate(list(batched(digests, DIGESTS_PER_WITHDRAWAL_MAX)) or [()]):
         version = 0 if index else number
         command = c.WithdrawContent(
-            head.group, head.name, head.version_id, b"".join(batch), version, is_enforced
+            head.group,
+            head.name,
+            head.version_id,
+            b"".join(batch),
+            version,
+            is_enforced,
+            bool(history.unread),
         )
         try:
             revision = (await host.write(command)).revision

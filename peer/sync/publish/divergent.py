@@ -67,7 +67,11 @@ class DivergentVersions:
             manifest = await asyncio.to_thread(
                 self._without_withdrawn, copy, manifest, withdrawn, lineage, situation.history or (), lost_id
             )
-            if lost_id:
+            # Without a record of a skipped version's content, any of the files may be a copy of it.
+            unrecorded = (
+                one.skipped_stamp for one in withdrawn.withdrawals if one.has_unread and not one.digests
+            )
+            if lost_id and not any(stamp and stamp in ours.lineage for stamp in unrecorded):
                 await self._relist_own_files(copy, versions[1], ours.manifest, manifest, withdrawn)
         pending = PendingPublish(
             parent_id=step.parent_id,

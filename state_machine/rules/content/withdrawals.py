@@ -62,6 +62,7 @@ def withdraw_content(state: State, command: WithdrawContent, draft: Draft) -> No
         revision=draft.revision,
         actor=command.actor,
         is_enforced=command.is_enforced,
+        has_unread=command.has_unread,
         digests=command.digests,
     )
     if command.version:

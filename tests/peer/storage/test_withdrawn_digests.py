@@ -82,11 +82,14 @@ def test_a_withdrawal_without_enforcement_blocks_nothing() -> None:
 
 @pytest.mark.usefixtures("memory_costs")
 @pytest.mark.parametrize(
-    ("is_enforced", "version_id", "applies"),
-    [(True, 6, True), (False, 6, False), (False, 4, True), (False, 0, True)],
+    ("is_enforced", "has_unread", "version_id", "applies"),
+    [(True, True, 6, True), (False, False, 6, True), (False, True, 4, True), (False, True, 6, False)],
 )
-def test_only_enforcement_takes_files_from_a_later_version(
-    is_enforced: bool, version_id: int, applies: bool
+def test_an_uncertain_record_takes_no_files_from_a_later_version(
+    is_enforced: bool, has_unread: bool, version_id: int, applies: bool
 ) -> None:
-    content = WithdrawnContent(GROUP, [record(file(b"plan"), is_enforced=is_enforced, version_id=5)])
-    assert bool(content.files_in(Manifest.of("folder", [file(b"plan")]), version_id=version_id)) == applies
+    withdrawal = record(file(b"plan"), is_enforced=is_enforced, has_unread=has_unread, version_id=5)
+    found = WithdrawnContent(GROUP, [withdrawal]).files_in(
+        Manifest.of("folder", [file(b"plan")]), version_id=version_id
+    )
+    assert bool(found) == applies

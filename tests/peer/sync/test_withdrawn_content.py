@@ -227,3 +227,22 @@ async def test_a_lost_merge_does_not_bring_back_a_skipped_version_that_nobody_co
     await arrives(directory_of(ana) / "results", "lost")
     await until_current(ana, ben)
     assert read(directory_of(ana)) == {"plan": b"tuesday", "budget": b"100", "results": b"lost"}
+
+
+async def test_a_lost_rename_does_not_undo_a_members_withdrawal(devices: Devices, ana: Device) -> None:
+    ben = await start_syncing(devices, "ben")
+    await edit(ben, passwords=SECRET)
+    await until_current(ana, ben)
+    await ben.stop()
+    snapshot = devices.trackers.snapshot()
+    (directory_of(ana) / "passwords").rename(directory_of(ana) / "renamed")
+    await edit(ana, results="lost")
+    await ana.stop()
+    devices.trackers.restore(snapshot)
+    await ben.start()
+    (directory_of(ben) / "passwords").unlink()
+    await eventually(lambda: numbers(ben), lambda found: len(found) == 3)
+    await ben.rm(f"{SHARE}@2")
+    await ana.start()
+    await until(lambda: "results" in read(directory_of(ben)))
+    assert "renamed" not in await ben.file_paths(SHARE)
