@@ -53,7 +53,7 @@ class DivergentVersions:
         withdrawn = await self._offers.withdrawals.current(copy.group, copy.share_id)
         if may_be_lost(versions[0], situation.known, situation.view.era):
             if must_check_before_republishing(versions[0], situation.known, situation.head, lineage):
-                await asyncio.to_thread(reject_withdrawn_files, self._store.index, copy)
+                await asyncio.to_thread(reject_withdrawn_files, self._store.index, copy, withdrawn)
             else:
                 await self._relist_files(copy, versions[1], theirs.manifest)
         manifest = ours.manifest
@@ -154,10 +154,18 @@ class DivergentVersions:
             await self._offers.relist(copy.group, version, relisted)
 
 
-def reject_withdrawn_files(index: Index, copy: WorkingCopy) -> None:
-    """Raise `TrimaranError` if a lost base has files that were withdrawn before the restore. Blocks."""
+def reject_withdrawn_files(index: Index, copy: WorkingCopy, dropped: WithdrawnContent | None = None) -> None:
+    """Raise `TrimaranError` if a lost base has files that were withdrawn before the restore. Blocks.
+
+    The files that `dropped` blocks do not count, because the caller leaves them out.
+    """
     selector = Selector(copy.selection)
-    unlisted = (path for path, row in index.iter_rows(copy) if row.scope is ContentScope.WITHDRAWN)
+    unlisted = (
+        path
+        for path, row in index.iter_rows(copy)
+        if row.scope is ContentScope.WITHDRAWN
+        if not (dropped and dropped.blocks(row.content, row.signature.size_bytes))
+    )
     # Updates have not touched the excluded and the skipped paths, so their rows say nothing about the base's entries.
     if any(selector.selects(path) and not covering_path(path, copy.issues) for path in unlisted):
         raise errors.withdrawn_before_restore(copy)
