@@ -14,7 +14,7 @@ from peer.download.downloads import Downloads
 from peer.home.records import PendingPublish, WorkingCopy
 from peer.manifest import Manifest
 from peer.paths import covering_path
-from peer.sharing.offer_rules import hashes_missing_from
+from peer.sharing.offer_rules import hashes_missing_from, hashes_only_in
 from peer.sharing.offers import Offers
 from peer.storage.index import ContentScope, Index
 from peer.storage.plan import Selector
@@ -54,6 +54,7 @@ class DivergentVersions:
         if may_be_lost(versions[0], situation.known, situation.view.era):
             if must_check_before_republishing(versions[0], situation.known, situation.head, lineage):
                 await asyncio.to_thread(reject_withdrawn_files, self._store.index, copy, withdrawn)
+                await self._reject_unrecorded_files(copy, ours.manifest, withdrawn, situation.history or ())
             else:
                 await self._relist_files(copy, versions[1], theirs.manifest)
         manifest = ours.manifest
@@ -83,6 +84,22 @@ class DivergentVersions:
         )
         if version := await self._sender.try_send_version(live, manifest, pending):
             await self._sender.record_merge(live, version, manifest)
+
+    async def _reject_unrecorded_files(
+        self, copy: WorkingCopy, lost: Manifest, withdrawn: WithdrawnContent, history: Sequence[t.FileView]
+    ) -> None:
+        """Raise `TrimaranError` if a lost version has files of a withdrawn one that its remover could not read."""
+        unrecorded = {one.version_id for one in withdrawn.withdrawals if one.has_unread and not one.digests}
+        offered = self._offers.offered_versions(copy.group, copy.share_id)
+        removed = [version.manifest_id for version in offered if version.version_id in unrecorded]
+        listed = [version.manifest_id for version in history if version.version_id not in unrecorded]
+
+        def has_any() -> bool:
+            exclusive = hashes_only_in(self._store, removed, listed)
+            return any(file.size_bytes and file.file_hash in exclusive for file in lost.files)
+
+        if removed and await asyncio.to_thread(has_any):
+            raise errors.withdrawn_before_restore(copy)
 
     def _without_withdrawn(
         self,
