@@ -75,16 +75,21 @@ class Rewinder:
         earlier = {path for path in held if path in issues and issues[path].code == EARLIER}
         undone = set(map(path_in_share, earlier & rows.keys()))
 
-        def save_holds() -> None:
+        def save() -> None:
+            before = live.holds
             entries = {
                 path: replace(hold, is_undone=True) if path in undone else hold
-                for path, hold in live.holds.entries.items()
+                for path, hold in before.entries.items()
                 if path not in undone or hold.kind == "file"
             }
-            live.save_holds(replace(live.holds, entries=entries))
+            try:
+                with live.committing(rows, transitions.undo_changes, held):
+                    live.save_holds(replace(before, entries=entries))
+            except OSError:
+                live.save_holds(before)  # Holds apply even if they cannot be saved.
+                raise
 
-        await live.in_thread(live.commit, rows, transitions.undo_changes, held)
-        await live.in_thread(save_holds)
+        await live.in_thread(save)
         await self._scanner.scan(live)
 
     async def adopt(self, live: LiveCopy, situation: Situation, step: Adopt) -> None:

@@ -31,7 +31,9 @@ def test_devices_converge_and_a_seed_always_gives_the_same_run() -> None:
 
 
 def test_seeds_that_have_found_faults_pass() -> None:
-    simulate("--seed", "150102", "150219", "150351", "150383", "150433", "161267", "171348", "181153")
+    simulate(
+        "--seed", "150102", "150219", "150351", "150383", "150433", "161267", "171348", "181153", "180699"
+    )
 
 
 @pytest.mark.parametrize(
