@@ -99,7 +99,9 @@ BUGS: Final = {
     "always-up-to-date": Bug("compute_sync_status", _claim_to_be_up_to_date, "false status", 1),
     "waits-for-the-head": Bug("next_step", _wait_for_the_head, "no liveness", 13),
     "merge-drops-a-side": Bug("surviving_entries", _ignore_our_side, "lost edit", 13),
-    "withdrawn-base-is-merged": Bug("may_build_on", lambda *_: True, "withdrawn content returned", 131),
+    "withdrawn-files-are-published": Bug(
+        "_find_withdrawn", lambda *_: {}, "withdrawn content returned", 100577
+    ),
     "hangs-go-unnoticed": Bug("_is_idle", lambda *_: True, "false health", 24),
     "mirror-rolls-back": Bug("is_rollback", lambda *_: False, "bad deployment", 123),
     "rollback-is-not-detected": Bug("_is_position_lost", lambda *_: False, "no liveness", 33),

@@ -207,17 +207,21 @@ class Ledger:
         """
         covered = {path: self.entries[path] for path in self.entries.keys() & map(path_in_share, answered)}
         contents = {one for hold in covered.values() for one in (*hold.contents, size_mark(hold.size_bytes))}
-        inodes = {hold.inode for hold in covered.values()}
+        inodes, originals = (
+            {hold.inode for hold in covered.values()},
+            set(map(conflict_original_path, covered)),
+        )
         for path, hold in list(self.entries.items()):
             if hold.code != EARLIER or path in covered:
                 continue
             rest = tuple(content for content in hold.contents if content not in contents)
+            is_former = path in originals or (hold.contents and not rest)
             is_replaced = hold.absent_since and os.path.lexists(f"{self._copy.path}/{path}")
             self.entries[path] = replace(
                 hold,
                 contents=rest,
                 inode=0 if hold.inode in inodes else hold.inode,
-                absent_since=_LONG_AGO if is_replaced or (hold.contents and not rest) else hold.absent_since,
+                absent_since=_LONG_AGO if is_former or is_replaced else hold.absent_since,
             )
 
     def release(self, paths: Iterable[str]) -> None:
@@ -473,4 +477,6 @@ def _absent(hold: Hold) -> Hold:
 
 
 def has_path_expired(hold: Hold) -> bool:
-    return bool(hold.absent_since) and time.time() - hold.absent_since > ABSENT_SECONDS_MAX
+    # Withdrawn content is recognized wherever it returns, so its path need not wait.
+    is_withdrawn = hold.asks and bool(hold.withdrawal)
+    return bool(hold.absent_since) and (is_withdrawn or time.time() - hold.absent_since > ABSENT_SECONDS_MAX)

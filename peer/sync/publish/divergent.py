@@ -93,12 +93,14 @@ class DivergentVersions:
         offered = self._offers.offered_versions(copy.group, copy.share_id)
         removed = [version.manifest_id for version in offered if version.version_id in unrecorded]
         listed = [version.manifest_id for version in history if version.version_id not in unrecorded]
+        if not removed:
+            return
 
         def has_any() -> bool:
             exclusive = hashes_only_in(self._store, removed, listed)
             return any(file.size_bytes and file.file_hash in exclusive for file in lost.files)
 
-        if removed and await asyncio.to_thread(has_any):
+        if await asyncio.to_thread(has_any):
             raise errors.withdrawn_before_restore(copy)
 
     def _without_withdrawn(

@@ -438,3 +438,13 @@ async def test_an_answer_frees_no_file_that_was_moved_aside(team: Team, tmp_path
     aside.rename(team.bens / "a/new")
     await team.ben.until_asked(KIND, 1)
     await team.ben_publishes_only_later_work("even later")
+
+
+async def test_an_answer_shares_a_directory_that_has_become_a_conflict_copy(team: Team) -> None:
+    async with team.ben_is_out("removed"):
+        write(team.bens, {"new/inner/file": "by ben"})
+    await team.ben.until_asked(KIND, 3)
+    write(team.anas, new="by ana")
+    await team.ben.until_sync(lambda report: any("conflict" in one.paths[0] for one in report.questions))
+    await team.ben.sync.answer(SHARE, "share")
+    await until(lambda: b"by ben" in read(team.anas).values())

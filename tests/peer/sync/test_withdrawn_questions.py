@@ -174,3 +174,15 @@ async def test_a_rejected_share_readmits_nothing(devices: Devices, ana: Device, 
     client, head = ana.internals.engine.client, (await ana.log(SHARE))[-1]
     proofs = (await client.send(t.ListWithdrawals("boats", "notes", head.share_id))).withdrawals
     assert [proof.withdrawal.readmitted for proof in proofs] == [b""]
+
+
+async def test_a_new_file_may_take_the_name_of_a_deleted_one_with_withdrawn_content(ana: Device) -> None:
+    await edit(ana, passwords=SECRET)
+    await withdraw(ana, "purge")
+    await until(lambda: "passwords" not in read(directory_of(ana)))
+    write(directory_of(ana), notes=SECRET)
+    await ana.until_asked("secrets", 1)
+    (directory_of(ana) / "notes").unlink()
+    await ana.until_sync(lambda report: not report.questions)
+    await edit(ana, notes="harmless")
+    assert await ana.file_paths(SHARE) == ["budget", "notes", "plan"]
