@@ -114,7 +114,7 @@ BUGS: Final = {
         "forget_published_losses", lambda _, copy, __: copy, "accident not undone", 40
     ),
     "sync-add-deletes": Bug("missing_paths", lambda *_: set(), "deleted without consent", 3),
-    "readmission-publishes": Bug("has_path_expired", lambda *_: True, "published without consent", 7),
+    "readmission-publishes": Bug("has_path_expired", lambda *_: True, "published without consent", 14),
     "equal-files-are-excused": Bug("moved_across_versions", _excuse_equal_files, "accident not undone", 40),
     "losses-are-out-of-order": Bug("add_tally", _list_newest_version_first, "accident not undone", 40),
 }
