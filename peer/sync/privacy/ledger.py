@@ -145,7 +145,7 @@ class Ledger:
         try:
             status = link_status(location)
         except OSError:
-            self.entries[path] = hold if hold.kind == "deleted" else _absent(hold)
+            self.entries[path] = replace(hold, absent_since=0.0) if hold.kind == "deleted" else _absent(hold)
             return
         signature, is_folder = Signature.from_stat(status), stat.S_ISDIR(status.st_mode)
         if is_folder:

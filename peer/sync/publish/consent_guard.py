@@ -124,6 +124,8 @@ class ConsentGuard:
         def save() -> None:
             ledger = Ledger(live.copy, live.holds, ScanOptions())
             for path, change in held.items():
+                if ledger.entries.get(path_in_share(path), Hold("")).is_undone:
+                    del ledger.entries[path_in_share(path)]  # The earlier answer does not cover this change.
                 kind: Literal["deleted", "file"] = "deleted" if change is None else "file"
                 ledger.record(path_in_share(path), Hold(EARLIER, EARLIER_CHANGE.message, kind=kind))
             before = live.holds

@@ -448,3 +448,18 @@ async def test_an_answer_shares_a_directory_that_has_become_a_conflict_copy(team
     await team.ben.until_sync(lambda report: any("conflict" in one.paths[0] for one in report.questions))
     await team.ben.sync.answer(SHARE, "share")
     await until(lambda: b"by ben" in read(team.anas).values())
+
+
+async def test_freed_and_undone_paths_are_held_again_in_the_next_gap(team: Team) -> None:
+    async with team.ben_is_out("removed"):
+        write(team.bens, {"a/0": "stashed", "c/0": "answered"})
+    await team.ben.until_asked(KIND, 2)
+    write(team.bens, {"a/0": FILES["a/0"]})
+    await team.ben.until_asked(KIND, 1)
+    await team.ben.sync.answer(SHARE, "restore")
+    await team.agree_on(FILES)
+    async with team.ben_is_out("removed"):
+        (team.bens / "a/0").unlink()
+        write(team.bens, {"c/0": "another edit"})
+    await team.ben.until_asked(KIND, 2)
+    await team.ben_publishes_only_later_work()
