@@ -99,8 +99,8 @@ BUGS: Final = {
     "always-up-to-date": Bug("compute_sync_status", _claim_to_be_up_to_date, "false status", 1),
     "waits-for-the-head": Bug("next_step", _wait_for_the_head, "no liveness", 13),
     "merge-drops-a-side": Bug("surviving_entries", _ignore_our_side, "lost edit", 13),
-    "withdrawn-files-are-published": Bug(
-        "_find_withdrawn", lambda *_: {}, "withdrawn content returned", 100577
+    "withdrawals-are-not-applied": Bug(
+        "WithdrawnContent", lambda make, group, *_: make(group), "withdrawn content returned", 180203
     ),
     "hangs-go-unnoticed": Bug("_is_idle", lambda *_: True, "false health", 24),
     "mirror-rolls-back": Bug("is_rollback", lambda *_: False, "bad deployment", 123),
