@@ -207,10 +207,8 @@ class Ledger:
         """
         covered = {path: self.entries[path] for path in self.entries.keys() & map(path_in_share, answered)}
         contents = {one for hold in covered.values() for one in (*hold.contents, size_mark(hold.size_bytes))}
-        inodes, originals = (
-            {hold.inode for hold in covered.values()},
-            set(map(conflict_original_path, covered)),
-        )
+        inodes = {hold.inode for hold in covered.values()}
+        originals = set(map(conflict_original_path, covered))
         for path, hold in list(self.entries.items()):
             if hold.code != EARLIER or path in covered:
                 continue

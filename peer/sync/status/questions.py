@@ -149,7 +149,7 @@ def _earlier_changes_question(held: HeldPaths, paths: list[str], folder: FolderC
         if change is None
     }
     counts = {"deleted": len(deleted), "added or changed": len(paths) - len(deleted)}
-    actions = " and ".join(f"{verb} {format_count(count, 'item')}" for verb, count in counts.items() if count)
+    actions = " and ".join(f"{kind} {format_count(count, 'item')}" for kind, count in counts.items() if count)
     if len(deleted) == len(paths):
         answers = {"delete": "Delete for everyone", "ignore": answers["ignore"], "restore": "Bring back"}
     if not folder.receives:
