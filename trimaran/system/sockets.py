@@ -22,13 +22,16 @@ else:
 # Linux's socket tables, each with the prefix that it puts before an IPv4 address (RFC 4291, 2.5.5.2).
 _SOCKET_TABLES: Final = (("/proc/net/tcp", b""), ("/proc/net/tcp6", bytes(10) + b"\xff\xff"))
 _TABLE_READS_MAX: Final = 3  # A read can miss a socket while other sockets are being closed.
+# The number of TCP_NOTSENT_LOWAT. A Python that was built with old headers, such as conda-forge's, lacks the name.
+_NOTSENT_LOWAT: Final = {"linux": 25, "darwin": 0x201}.get(sys.platform)
 # SO_LINGER with a zero timeout makes `close` send a TCP reset.
 _LINGER_RESET: Final = struct.pack("HH" if sys.platform == "win32" else "ii", 1, 0)
 
 
 def limit_unsent_bytes(opened: socket.socket, size_bytes: int) -> None:
     """Keep the kernel from buffering much more than this beyond what the network is carrying."""
-    _set_tcp_option(opened, "TCP_NOTSENT_LOWAT", size_bytes)
+    if _NOTSENT_LOWAT is not None:
+        opened.setsockopt(socket.IPPROTO_TCP, _NOTSENT_LOWAT, size_bytes)
 
 
 def limit_unacknowledged_time(opened: socket.socket, timeout_ms: int) -> None:
