@@ -16,6 +16,7 @@ from hypothesis import HealthCheck, settings
 
 from testkit.forked_cli import fork_or_spawn
 from testkit.network.internet import Internet
+from testkit.network.local_names import resolve_only_local_names
 from testkit.network_namespaces import Unavailable
 from testkit.processes import NO_DISCOVERY, Process, kill_daemons_below
 
@@ -38,6 +39,7 @@ os.environ.pop("INVOCATION_ID", None)
 gc.set_threshold(20_000)
 
 Process.spawn = fork_or_spawn
+resolve_only_local_names()
 
 # `make test` runs the tests directly in these directories, unless they are marked `slow`. They need no root, npm or
 # browser. Tests anywhere else count as `slow`, unless they are marked `smoke`.
