@@ -41,7 +41,7 @@ if TYPE_CHECKING:
         """
 
     def is_open_for_writing(path: str) -> bool:
-        """Return whether a process that this user may inspect has a file open for writing. macOS cannot tell."""
+        """Return whether a process that this user may inspect has a file open for writing. On macOS, reading counts too."""
 
     # --- This process ---
 

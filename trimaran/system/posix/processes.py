@@ -1,10 +1,13 @@
-"""Finds processes in /proc or, on macOS, with `ps` and `lsof`, and stops them with signals."""
+"""Inspects processes with psutil, and stops them with signals.
+
+On Linux, open files are read from /proc instead. psutil examines every file of a process, and so would hang on an
+unrelated network disk that does not respond.
+"""
 
 from __future__ import annotations
 
 import os
 import signal
-import subprocess
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
@@ -24,12 +27,12 @@ _STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
 
 
 def is_running(pid: int) -> bool:
-    with suppress(OSError):
-        return Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2][0] != "Z"
-    if sys.platform == "darwin":
-        state = subprocess.run(["/bin/ps", "-o", "stat=", "-p", str(pid)], capture_output=True, check=False)  # noqa: S603
-        return state.stdout.strip()[:1] not in (b"", b"Z")
-    return False
+    import psutil  # noqa: PLC0415 - most commands never need it
+
+    try:
+        return psutil.Process(pid).status() != psutil.STATUS_ZOMBIE
+    except psutil.Error:
+        return False
 
 
 def request_stop(pid: int) -> None:
@@ -60,26 +63,39 @@ def _can_signal(pid: int) -> bool:
 
 
 def has_open_file(pid: int, file: Path) -> bool:
-    if sys.platform == "darwin":
-        command = ["/usr/sbin/lsof", "-t", "-a", "-p", str(pid), "--", str(file)]
-        return bool(subprocess.run(command, capture_output=True, check=False).stdout)  # noqa: S603
-    with suppress(OSError):
-        for descriptor in Path(f"/proc/{pid}/fd").iterdir():
-            with suppress(OSError):  # The descriptor may have been closed meanwhile.
-                if descriptor.samefile(file):
-                    return True
+    for path in _open_files(pid):
+        with suppress(OSError):  # The file may have been closed meanwhile.
+            if path.samefile(file):
+                return True
     return False
 
 
 def is_open_for_writing(path: str) -> bool:
-    for process in Path("/proc").glob("[0-9]*"):
-        with suppress(OSError):  # The process has ended, or belongs to another user.
-            for descriptor in (process / "fd").iterdir():
-                with suppress(OSError):
-                    # The mode of the link is the access mode of the descriptor.
-                    if str(descriptor.readlink()) == path and descriptor.lstat().st_mode & 0o200:
-                        return True
+    import psutil  # noqa: PLC0415 - most commands never need it
+
+    if sys.platform != "linux":  # The access mode is unknown, so any other process that has the file counts.
+        return any(Path(path) in _open_files(pid) for pid in psutil.pids() if pid != os.getpid())
+    for pid in psutil.pids():
+        for descriptor in _open_files(pid):
+            with suppress(OSError):
+                # The mode of the link is the access mode of the descriptor.
+                if str(descriptor.readlink()) == path and descriptor.lstat().st_mode & 0o200:
+                    return True
     return False
+
+
+def _open_files(pid: int) -> list[Path]:
+    """Return a path that leads to each open file of a process, or none if it has ended or belongs to another user."""
+    if sys.platform == "linux":
+        with suppress(OSError):
+            return list(Path(f"/proc/{pid}/fd").iterdir())
+        return []
+    import psutil  # noqa: PLC0415 - most commands never need it
+
+    try:
+        return [Path(file.path) for file in psutil.Process(pid).open_files()]
+    except psutil.Error:
+        return []
 
 
 # --- This process ---
