@@ -24,6 +24,7 @@ from peer.daemon.log import log_to_home
 from peer.home.home import Home, HomeInUseError
 from peer.rpc.errors import user_error
 from peer.supervision.jobs import unfinished_jobs
+from trimaran.errors import TrimaranError
 from trimaran.network import event_loop
 from trimaran.protocol import Failure, Result
 from trimaran.settings import HomeOptions, load_home_options
@@ -35,8 +36,11 @@ _UNTIL_EXIT = ExitStack()
 def main() -> NoReturn:
     options = msgspec.json.decode(sys.stdin.buffer.read(), type=HomeOptions)
     log_to_home(options.home_folder)
-    with suppress(asyncio.CancelledError):
-        event_loop.run(_run(options))
+    try:
+        with suppress(asyncio.CancelledError):
+            event_loop.run(_run(options))
+    except TrimaranError as error:  # The event loop has not started.
+        _report(failure_message(error))
     os._exit(0)
 
 

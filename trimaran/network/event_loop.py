@@ -20,12 +20,14 @@ import asyncio
 import gc
 import time
 from collections.abc import Callable, Coroutine, Mapping
+from contextlib import closing
 from dataclasses import dataclass
 from selectors import EVENT_READ, EVENT_WRITE, SelectorKey
 from typing import Any, Final
 from weakref import WeakKeyDictionary, WeakValueDictionary
 
 from trimaran.network.acceptor import client_network
+from trimaran.network.private_names import check_private_names
 from trimaran.network.time_slices import SLICE_SECONDS, slice_seconds
 from trimaran.system.sockets import Selector
 
@@ -38,8 +40,9 @@ _SLOW_GC_FACTOR: Final = 1000
 
 
 def run[T](main: Coroutine[Any, Any, T]) -> T:
-    """Run a coroutine as `asyncio.run` does, but in a `FairEventLoop`."""
-    with asyncio.Runner(loop_factory=FairEventLoop) as runner:
+    """Run a coroutine as `asyncio.run` does, but in a `FairEventLoop`. Raises `UsageError` on an unsupported Python."""
+    with closing(main), asyncio.Runner(loop_factory=FairEventLoop) as runner:
+        check_private_names(runner.get_loop())
         return runner.run(main)
 
 
