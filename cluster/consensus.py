@@ -97,7 +97,7 @@ class DiskState(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class NodeStatus:
+class RaftNodeStatus:
     """One member's status, as seen by the reporting node."""
 
     info: NodeInfo
@@ -127,7 +127,7 @@ class ConsensusStatus:
     committed: int
     applied: int
     disk_full: bool = False
-    nodes: Sequence[NodeStatus] = field(default_factory=tuple)
+    nodes: Sequence[RaftNodeStatus] = field(default_factory=tuple)
     has_clone: bool = False  # Another process is running with this node's data, or with a clone of it.
     # This node's state differs from the majority's, and it is waiting for a snapshot.
     is_diverged: bool = False

@@ -1,6 +1,6 @@
 """Queries about the people who have left a group or were removed, and about who controls the cluster.
 
-A former member has no row. The group's audit log is the only record, and it also covers the removals by release 1.0.
+A former member has no row. The group's audit log is the only record, also in stored states of every release.
 """
 
 from __future__ import annotations

@@ -6,9 +6,9 @@ Each message is a 4-byte big-endian length followed by msgpack. A connection car
 events; they are never dropped, so a slow client applies backpressure. While a call runs, the daemon also sends
 `Waiting` at regular intervals, so that the client can tell a slow call from a daemon that has frozen.
 
-The protocol only grows. A daemon serves the clients of all earlier releases, which skip the messages, callbacks and
-fields that they do not know. It rejects any other client whose build differs with `other-version`. That client then
-asks it to `EXIT`, and starts its own daemon. A daemon never gives way to an earlier release.
+A daemon serves only clients of its own build, and rejects the others with `other-version`. Such a client asks it to
+`EXIT`, and starts its own daemon. A daemon never gives way to an earlier release. `Call`, `Failure` and `EXIT` must
+therefore stay readable for all releases.
 """
 
 from __future__ import annotations
@@ -25,6 +25,7 @@ from msgspec import Struct
 
 from trimaran import version
 from trimaran.errors import ConflictError, ErrorDocument, Exit, TrimaranError, UnfinishedError
+from trimaran.releases import is_later, release_of
 
 # Asks an on-demand daemon to exit; with the argument `if_idle`, only if it is idle. The result says whether it does.
 # With the argument `lingers` too, the daemon ends its session, but its process waits for the next command.
@@ -89,10 +90,13 @@ def build_id() -> str:
 
 
 def version_mismatch_error(client: str, daemon: str) -> TrimaranError:
+    hint = "Upgrade the installation that runs the daemon, and restart its service."
+    if is_later(daemon, client):
+        hint = f"Upgrade the trimaran package of this program or command to {release_of(daemon)}, and start it again."
     return ConflictError(
         f"The daemon has the version {daemon}, and its client has the version {client}. Nothing was done.",
         code="other-version",
-        hint="Upgrade the installation that runs the daemon, and restart its service. If this program was upgraded while it ran, restart it.",
+        hint=hint,
     )
 
 

@@ -5,8 +5,9 @@ from __future__ import annotations
 import re
 from typing import Final
 
-# Release 1.0 does not tell other devices its version, so a device that says nothing runs that release.
-SILENT_VERSION: Final = "1.0"
+# The oldest release whose devices and trackers may connect. Raise it whenever the alternative is a fallback. A library
+# needs the very release of its daemon; see `trimaran.protocol`.
+OLDEST_RELEASE: Final = "1.2"
 _VERSION: Final = re.compile(r"[0-9]{1,6}(\.[0-9]{1,6}){1,2}")
 
 
@@ -19,6 +20,11 @@ def release_of(version: str) -> str:
 def is_later(version: str, other: str) -> bool:
     """Return whether `version` names a later release than `other`. A malformed version precedes all others."""
     return _numbers(version) > _numbers(other)
+
+
+def is_outdated(version: str) -> bool:
+    """Return whether `version` precedes `OLDEST_RELEASE`. An unknown version does not."""
+    return bool(release_of(version)) and is_later(OLDEST_RELEASE, version)
 
 
 def _numbers(version: str) -> list[int]:

@@ -1,4 +1,4 @@
-"""Format numbers and migrations, for homes, trackers' data directories and replicas.
+"""Format numbers and migrations, for homes, trackers' data directories, replicas and version caches.
 
 A directory has a *format number*, which a release raises only if earlier releases would misread its data. A *step*
 converts a directory from one format to the next, as in Syncthing's database and `restic migrate`. While the step to
@@ -48,10 +48,11 @@ class StoredFormat:
         if number is None:
             return self.current
         if abs(number) > self.current:
-            release = self.later_release(directory)
+            release = self._release(directory)
+            target = f" to {release} or later" if is_later(release, version.__version__) else ""
             raise UsageError(
                 f"The {self.description} {directory} was written by a later release than this one ({version.__version__}). "
-                f"Nothing was changed. To use it, upgrade Trimaran{f' to {release} or later' if release else ''}.",
+                f"Nothing was changed. To use it, upgrade Trimaran{target}.",
                 code=self.error_code,
             )
         reached = number if number >= 0 else -number - 1
@@ -81,11 +82,6 @@ class StoredFormat:
             write_number(directory, -number)
             steps[number](directory)
             write_number(directory, number)
-
-    def later_release(self, directory: Path) -> str:
-        """Return the latest release that has used a directory if it is later than this one, and otherwise ""."""
-        release = self._release(directory)
-        return release if is_later(release, version.__version__) else ""
 
     def _record_release(self, directory: Path) -> None:
         file = directory / self.release_file

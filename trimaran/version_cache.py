@@ -1,6 +1,7 @@
 """The version cache: one read-only directory for each version that `cached_path` has returned. It has no keys.
 
     CACHE/.trimaran-cache             The marker. Its owner writes the cache, and its readers may read new shares.
+    CACHE/.trimaran-cache-format      The format number. A cache without this file has format 1.
     CACHE/lock                        Makes checking the last use of a version and removing it atomic.
     CACHE/SHARE/lock                  Held by the daemon that downloads a version of this share.
     CACHE/SHARE/staging-ID/           The files of an unfinished download.
@@ -45,6 +46,7 @@ from msgspec.structs import replace
 from trimaran.chunks import chunk_file
 from trimaran.errors import ConflictError, DeniedError
 from trimaran.reports import CachedVersion
+from trimaran.stored_format import StoredFormat
 from trimaran.system import locks
 from trimaran.system.durable_files import write_durably
 from trimaran.system.entries import link_status, scan_folder
@@ -58,17 +60,33 @@ MARKER_RENEWAL_SECONDS: Final = 60.0  # Repeated hits write the `PROTECTED` mark
 LOCK_SECONDS_MAX: Final = 2.0  # The cache's lock is held for a moment, unless its holder is frozen.
 CACHE_DIRECTORY: Final = "version-cache"  # The default cache, in the home.
 CACHE_MARKER: Final = ".trimaran-cache"
+FORMAT_FILE: Final = ".trimaran-cache-format"
 SHARE_PREFIX: Final = "share-"
 LOCK: Final = "lock"
 FILES: Final = "files"
 RECORD: Final = "record"
-PARTIAL_RECORD: Final = "partial-record"  # Release 1.0 would take any `record` for that of a whole version.
+PARTIAL_RECORD: Final = "partial-record"
 PROTECTED: Final = "protected"
 WITHDRAWN: Final = "withdrawn"  # A marker beside the record. Only a pinned call returns such a version.
 # The pin in the records of release 1.0. Such a version belongs to the home in which the cache is.
 UNKNOWN_PIN: Final = ""
 # The cache may be a directory that has other content, which must never be deleted.
 _ANY_SHARE: Final = SHARE_PREFIX + "[0-9a-f]" * 32
+
+
+def _read_format_number(root: Path) -> int | None:
+    try:
+        return int((root / FORMAT_FILE).read_bytes())
+    except FileNotFoundError:
+        return 1
+    except OSError, ValueError:
+        return None
+
+
+# A cache may be read-only, as in an image, so it is never migrated: a release reads all earlier formats.
+CACHE_FORMAT: Final = StoredFormat(
+    description="cache", error_code="cache-format", oldest=1, current=1, read_number=_read_format_number
+)
 
 
 class CachedFile(Struct, frozen=True, array_like=True, gc=False):
@@ -79,7 +97,7 @@ class CachedFile(Struct, frozen=True, array_like=True, gc=False):
     executable: bool
     size_bytes: int
     mtime_ns: int
-    inode: int  # Only release 1.0 reads this.
+    inode: int  # Unused, but the stored arrays have this slot.
 
 
 class VersionRecord(Struct, frozen=True):
@@ -97,7 +115,7 @@ class VersionRecord(Struct, frozen=True):
     shared_by: str = ""
     # The patterns of each call that has asked for a part. It is empty if the version is whole.
     selections: list[tuple[str, ...]] = []
-    # The name of the content directory, if it is another version's. Earlier releases find no files, and copy them.
+    # The name of the content directory, if it is another version's.
     content_name: Annotated[str, msgspec.Meta(pattern=r"^([0-9]+-[0-9a-f]+)?\Z")] = ""
 
     def files(self) -> list[CachedFile]:
@@ -290,13 +308,17 @@ class VersionCache:
         return sorted(found, key=lambda version: version.used_at)
 
     def _subdirectories(self, share: Path | None, pattern: str) -> Iterator[Path]:
-        """Yield the matching directories of one share or of all. Raises `TrimaranError` for what may be planted."""
+        """Yield the matching directories of one share or of all. Raises `TrimaranError` for what may be planted.
+
+        It also does for a cache of a later format, so that nothing in it is misread or removed.
+        """
         try:
             root_status = self.root.stat()
         except FileNotFoundError, NotADirectoryError:
             return
         # This is checked each time, because a directory in /tmp may disappear, and another user may then create it.
         reject_planted_path(self.root)
+        CACHE_FORMAT.check(self.root)
         for entry in (self.root / CACHE_MARKER, *([share] if share else self.root.glob(_ANY_SHARE))):
             try:
                 status = link_status(entry)

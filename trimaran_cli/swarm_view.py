@@ -1,4 +1,4 @@
-"""Draws the live view of a download on a terminal, which docs/concepts/peers.md explains.
+"""Draws the live view of a download on a terminal.
 
 Import this module lazily, because Rich is slow to load and scripts need none of it.
 """

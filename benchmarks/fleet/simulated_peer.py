@@ -30,7 +30,7 @@ from peer.home.home import Home
 from peer.home.records import ShareKey
 from peer.session.accounts import AccountSession
 from peer.settings import DEFAULT_TIMINGS, PeerSettings, Timings
-from peer.sharing.listener import LimitedServer
+from peer.sharing.listener import PeerListener, piece_server_slots
 from peer.sharing.server import IDLE_SECONDS_MAX
 from peer.supervision.watchdog import Watchdog
 from peer.swarm.authorization import Authorizer
@@ -130,7 +130,8 @@ class SimulatedPeer:
         async def say_hello(_: web.BaseRequest) -> web.Response:
             return web.json_response({"peer_id": identity.peer_id})
 
-        self._server = LimitedServer(say_hello, tls=identity.server_context(), idle_seconds=IDLE_SECONDS_MAX)
+        self._server = PeerListener(say_hello, piece_server_slots(), idle_seconds=IDLE_SECONDS_MAX)
+        self._server.tls = identity.server_context()
         _, port = await self._server.listen("127.0.0.1", 0)
         self._address = f"https://127.0.0.1:{port}"
 

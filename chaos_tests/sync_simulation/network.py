@@ -12,7 +12,7 @@ from collections.abc import Callable, Collection
 from types import SimpleNamespace
 from typing import Any, Final
 
-from peer.sharing.listener import LimitedServer
+from peer.sharing.listener import PeerListener
 from peer.tracker.local_addresses import LocalAddresses
 from peer.tracker.relay_client import RelayClient
 from trimaran.network import dialing
@@ -201,7 +201,7 @@ def install() -> None:
     async def open_socket(ip: str, port: int) -> str:
         return ip
 
-    async def listen(server: LimitedServer, host: str, port: int) -> tuple[str, int]:
+    async def listen(server: PeerListener, host: str, port: int) -> tuple[str, int]:
         NETWORK.listen(server)
         return host, PORT
 
@@ -216,4 +216,4 @@ def install() -> None:
     patch(LOOP, create_connection=NETWORK.connect)
     patch(dialing, connect_to_ip=open_socket)
     patch(RelayClient, relay_urls=lambda _: [])  # The simulated tracker has no relay.
-    patch(LimitedServer, listen=listen)
+    patch(PeerListener, listen=listen)

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from cluster.api import types as t
 from cluster.consensus import NodeInfo
-from cluster.http.server import make_runner
+from cluster.http.server import TrackerServer
 from cluster.service.service import Service
 from cluster.service.settings import ServiceSettings
 from peer.home.records import GroupKey
@@ -76,12 +76,9 @@ class Tracker:
         await self.consensus.start()
         await service.start()
         await service.write_idempotent(RaiseClusterVersion(CLUSTER_VERSION_MAX))
-        runner = make_runner(service)
-        await runner.setup()
         while not service.keys.ready:
             await asyncio.sleep(0.1)
-        assert runner.server is not None
-        NETWORK.listen(runner.server)
+        NETWORK.listen(TrackerServer(service))
 
     def _record(self, event_type: str, value: Any) -> None:
         if event_type in ("file.published", "file.replaced"):

@@ -1,7 +1,7 @@
 """Login certificates, with which a device authenticates to the trackers over mutual TLS.
 
 A device issues its certificate itself, from `PUBLIC_CA`, whose private key is no secret. The certificate therefore
-grants nothing (see docs/decisions/login-keys.md). TLS proves that the client has the login key, and the certificate
+grants nothing (see docs/design/access.md). TLS proves that the client has the login key, and the certificate
 contains two signatures of that key:
 
 - one by the peer key, which proves the peer id;

@@ -223,8 +223,8 @@ UNSUPPORTED = ProblemType(
     "unsupported",
     501,
     "Not supported",
-    "This cluster does not support the request: it runs an older version, or its relay is disabled.",
-    "Upgrade the nodes, or see the detail.",
+    "The trackers or the client run a release that is too old for the request, or the relay is disabled.",
+    "Upgrade what the detail names.",
 )
 INTERNAL = ProblemType(
     "internal",

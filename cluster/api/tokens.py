@@ -1,6 +1,6 @@
 """Signing, verification and revocation of access tokens.
 
-A token is a JWT (RFC 7519) that a tracker signs with Ed25519 (RFC 8037). See docs/decisions/signed-tokens.md.
+A token is a JWT (RFC 7519) that a tracker signs with Ed25519 (RFC 8037). See docs/design/access.md.
 
 A revocation invalidates the tokens whose epoch is lower than its own. A user who is removed and joins again
 gets a later epoch, so the new tokens are valid while the old ones stay revoked.

@@ -34,10 +34,10 @@ from cluster.client.candidates import Candidates
 from cluster.client.errors import ApiProblem, TrackerError, Unavailable, UnknownOutcome
 from cluster.client.http_exchange import (
     AttemptResult,
+    EncodedRequest,
     Exchange,
     Failed,
-    Rejected,
-    Request,
+    RejectedAttempt,
     Succeeded,
     is_node_local_rejection,
 )
@@ -61,7 +61,7 @@ class _Call:
     * Any other rejection ends the call immediately, and is not recorded here.
     """
 
-    request: Request
+    request: EncodedRequest
     ends_at: float  # The deadline, on the monotonic clock.
     rounds: int = 0
     is_indefinite: bool = False  # True once an attempt may have taken effect.
@@ -101,7 +101,7 @@ class Failover:
     _candidates: Candidates
     _clock: Callable[[], float]
 
-    async def call(self, request: Request, deadline_seconds: float) -> object:
+    async def call(self, request: EncodedRequest, deadline_seconds: float) -> object:
         """Return the decoded response, or raise `TrackerError` no later than the deadline."""
         call = _Call(request, self._clock() + deadline_seconds)
         while True:
@@ -179,7 +179,7 @@ class Failover:
 
         Raises `ApiProblem` for a final rejection.
         """
-        if isinstance(result, Rejected) and not self._is_confirmed(call, result):
+        if isinstance(result, RejectedAttempt) and not self._is_confirmed(call, result):
             detail = result.problem.detail or result.problem.title
             result = Failed(
                 f"only this node rejected the request: {detail}", is_indefinite=False, problem=result.problem
@@ -199,7 +199,7 @@ class Failover:
         call.rejection = result.problem
         return None
 
-    def _is_confirmed(self, call: _Call, rejected: Rejected) -> bool:
+    def _is_confirmed(self, call: _Call, rejected: RejectedAttempt) -> bool:
         """Return whether a rejection holds for the whole cluster, not just for the node that sent it.
 
         While the cluster size is unknown, one rejection is enough. `TrackerPool.call` then fetches the size

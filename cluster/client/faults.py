@@ -17,7 +17,9 @@ from cluster.api.tracker_health import Unready
 from cluster.client.survey import ClusterStatus, NodeStatus
 from trimaran.formatting import format_count, format_device
 from trimaran.hints import command_line
+from trimaran.releases import OLDEST_RELEASE, is_later, is_outdated
 from trimaran.reports import Diagnosis, Fault
+from trimaran.version import __version__
 
 CLOCK_ERROR_MS_MAX: Final = 5_000
 # One user alone can fill half of the quota. The alert in `deploy/prometheus` has the same threshold.
@@ -64,6 +66,9 @@ _WORDINGS: Final[dict[str, _Wording]] = {
         "cannot connect to the other trackers", "check that network and its firewall if this lasts"
     ),
     Fault.TRACKER_FORMER_CA: _Wording("missed a change of the team's keys", f"replace it: {REPLACEMENT}"),
+    Fault.TRACKER_OUTDATED: _Wording(
+        f"cannot work with a release of Trimaran before {OLDEST_RELEASE}", "upgrade Trimaran there"
+    ),
     Fault.TRACKER_CLONED: _Wording(
         "ran twice with the same data", "stop one of the two copies", is_working=True
     ),
@@ -105,10 +110,12 @@ def diagnose_cluster(
     ]
     if not status.quorum and not is_blocked:
         problems.append(_no_quorum(status, reader))
-    return [*problems, *_joining(status), *_space(status, reader)]
+    return [*_refusal(status), *problems, *_joining(status), *_space(status, reader)]
 
 
 def _details(code: str, node: NodeStatus, *, can_change: bool) -> list[str]:
+    if code == Fault.TRACKER_OUTDATED:
+        return [f"{node.id}: it runs Trimaran {node.version}."]
     lines = [f"{node.id}: {node.reason or 'its disk is slow: writes take several seconds'}."]
     if code == Fault.TRACKER_UNREACHABLE and can_change:  # Otherwise no node can be removed.
         command = command_line("cluster remove", node.id)
@@ -185,6 +192,8 @@ def _fault_code(node: NodeStatus, status: ClusterStatus) -> str:
     """Return the code of a node's own fault, or "". A node that merely misses the others has none."""
     if not node.reachable:
         return Fault.TRACKER_UNREACHABLE
+    if is_outdated(node.version or ""):
+        return Fault.TRACKER_OUTDATED
     if node.reason in _CODE_BY_REASON:
         return _CODE_BY_REASON[node.reason]
     if node.reason == Unready.NO_QUORUM:
@@ -226,6 +235,22 @@ def _no_quorum(status: ClusterStatus, reader: Reader) -> Diagnosis:
         trackers=[location.id for location in locations],
         details=[] if cut_off else ["The trackers are electing a leader."],
     )
+
+
+def _refusal(status: ClusterStatus) -> list[Diagnosis]:
+    if not is_later(status.oldest_release, __version__):
+        return []
+    clause = (
+        f"this device runs Trimaran {__version__}, but the trackers need {status.oldest_release} or later"
+    )
+    return [
+        Diagnosis(
+            code=Fault.UPGRADE_NEEDED,
+            cause=as_cause(clause, stops_sync=True),
+            remedy="Upgrade Trimaran on this device.",
+            stops_sync=True,
+        )
+    ]
 
 
 def _joining(status: ClusterStatus) -> list[Diagnosis]:

@@ -1,7 +1,7 @@
 """A single HTTP request to a single tracker, and the classification of its result.
 
 * `Succeeded`: the tracker executed the request.
-* `Rejected`: the tracker rejected the request (a 4xx problem document).
+* `RejectedAttempt`: the tracker rejected the request (a 4xx problem document).
 * `Failed`: this tracker could not serve the request, but another tracker might.
 
 A failure must be marked `is_indefinite` unless the request certainly had no effect, because callers report the other
@@ -46,7 +46,7 @@ IMPOSTOR_HINT = (
 
 
 @dataclass(frozen=True, slots=True)
-class Request:
+class EncodedRequest:
     route: Route
     path: str  # Percent-encoded, including the query string.
     body: bytes | None = None
@@ -83,7 +83,7 @@ class Succeeded:
 
 
 @dataclass(frozen=True, slots=True)
-class Rejected:
+class RejectedAttempt:
     problem: Problem
 
     @property
@@ -110,7 +110,7 @@ class Failed:
     problem: Problem | None = None  # The problem document, if the tracker sent one.
 
 
-AttemptResult = Succeeded | Rejected | Failed
+AttemptResult = Succeeded | RejectedAttempt | Failed
 
 
 class _UnusableLoginError(aiohttp.ClientError):
@@ -144,7 +144,11 @@ class Exchange:
         return self._http.closed
 
     def open(
-        self, url: str, request: Request, timeout: aiohttp.ClientTimeout, accept: str = "application/json"
+        self,
+        url: str,
+        request: EncodedRequest,
+        timeout: aiohttp.ClientTimeout,
+        accept: str = "application/json",
     ) -> AbstractAsyncContextManager[aiohttp.ClientResponse]:
         """Send `request` to the tracker at `url`, and provide its response. Redirects are never followed."""
         if self.is_closed:
@@ -169,7 +173,7 @@ class Exchange:
         )
 
     async def send(
-        self, url: str, request: Request, *, connect_seconds: float, total_seconds: float
+        self, url: str, request: EncodedRequest, *, connect_seconds: float, total_seconds: float
     ) -> AttemptResult:
         """Send the request to the tracker at `url`. Network errors and timeouts are returned as `Failed`."""
         try:
@@ -188,7 +192,7 @@ class Exchange:
         except (aiohttp.ClientError, TimeoutError, OSError) as error:
             return classify_failure(error, has_ca=self._trusted_ca.has_ca_file)
 
-    async def download(self, url: str, request: Request, file: BinaryIO) -> AttemptResult:
+    async def download(self, url: str, request: EncodedRequest, file: BinaryIO) -> AttemptResult:
         """Stream the response body into `file`, replacing its content. There is no overall timeout."""
         timeout = aiohttp.ClientTimeout(sock_connect=CONNECT_SECONDS, sock_read=READ_TIMEOUT_SECONDS)
         try:
@@ -249,14 +253,14 @@ def classify_failure(error: Exception, *, has_ca: bool = True) -> Failed:
     return Failed("connection lost before the response", is_indefinite=True)
 
 
-def classify_error(response: aiohttp.ClientResponse, body: bytes) -> Rejected | Failed:
+def classify_error(response: aiohttp.ClientResponse, body: bytes) -> RejectedAttempt | Failed:
     status, problem = response.status, _parse_problem(response, body)
     if problem is None:
         # The response came from something else, such as a proxy, which may have forwarded the request before
         # it returned a 5xx.
         return Failed(f"unexpected HTTP {status} response, not from a tracker", is_indefinite=status >= 500)
     if status < 500:
-        return Rejected(problem)
+        return RejectedAttempt(problem)
     return Failed(
         problem.detail or problem.title,
         is_indefinite=problem.outcome == "indefinite",
@@ -269,7 +273,9 @@ def classify_error(response: aiohttp.ClientResponse, body: bytes) -> Rejected | 
     )
 
 
-def _classify_response(request: Request, response: aiohttp.ClientResponse, body: bytes) -> AttemptResult:
+def _classify_response(
+    request: EncodedRequest, response: aiohttp.ClientResponse, body: bytes
+) -> AttemptResult:
     if not 200 <= response.status < 300:
         return classify_error(response, body)
     if request.route.response_type is None:
@@ -294,7 +300,7 @@ def _parse_problem(response: aiohttp.ClientResponse, body: bytes) -> Problem | N
 
 def encode_request(
     operation: Operation[Any], *, login: Login | None = None, key: str = "", cursor: str = ""
-) -> Request:
+) -> EncodedRequest:
     """Return the HTTP request for an operation. `key` is the Idempotency-Key, and `cursor` selects a page."""
     route = operation.route
     values = msgspec.structs.asdict(operation) | {"cursor": cursor}
@@ -315,4 +321,4 @@ def encode_request(
         content = values["body"] if route.has_body_field else select(route.body)
         body = orjson.dumps(msgspec.to_builtins(content))
     idempotency_key = key if route.writes else ""  # `writes` is true for the routes that need a key.
-    return Request(route, path, body, login, idempotency_key)
+    return EncodedRequest(route, path, body, login, idempotency_key)

@@ -66,6 +66,7 @@ class ClusterStatus(FrozenStruct):
     cluster_id: str
     version: str
     cluster_version: int
+    oldest_release: str = ""
     only_public_node: str | None = None  # The node without which the others, in homes, could not connect.
     # The fullest node's use of its space quota. Only the team learns it.
     space_used_percent: int | None = None
@@ -162,8 +163,8 @@ def _node_status(
     """Return a node's status. `node` is the view of another node, and `committed` the cluster's commit index."""
     is_voter = node.role != "learner"
     response = responses.get(node.id)
-    is_in_home = any(other.is_in_home(node) for other in responses.values())
     views = [view for other in responses.values() for view in other.nodes if view.id == node.id]
+    is_in_home = any(view.is_in_home for view in [node, *views])
     if response is None and any(view.reachable for view in views):
         has_quorum = any(other.quorum for other in responses.values())
         reason = _indirect_reason(node, views, has_quorum=has_quorum)

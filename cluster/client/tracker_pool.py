@@ -21,10 +21,10 @@ from cluster.client.candidates import Candidates
 from cluster.client.errors import ApiProblem, TrackerError, Unavailable, UnknownOutcome
 from cluster.client.failover import Failover
 from cluster.client.http_exchange import (
+    EncodedRequest,
     Exchange,
     Failed,
-    Rejected,
-    Request,
+    RejectedAttempt,
     classify_error,
     classify_failure,
     encode_request,
@@ -36,6 +36,7 @@ from cluster.client.trusted_ca import TrustedCa
 from cluster.client.watch_stream import Heartbeat, WatchStream
 from trimaran.network.addresses import is_local_url
 from trimaran.network.lifo_connector import LifoConnector, tracker_dialer
+from trimaran.releases import OLDEST_RELEASE, is_outdated
 from trimaran.tasks import cancel_and_wait
 
 LEARN_SECONDS = 300.0
@@ -110,6 +111,7 @@ class TrackerPool:
         self._failover = Failover(self._exchange, self.candidates, clock)
         # -inf makes the first successful call start a discovery. `close` sets inf, which means never.
         self._next_discovery_at = float("-inf")
+        self._outdated_release = ""  # The release of the trackers, if their latest status was outdated.
         self._discovery_task: asyncio.Task[None] | None = None
 
     async def close(self) -> None:
@@ -120,12 +122,15 @@ class TrackerPool:
     def ranked_urls(self) -> list[str]:
         return self.candidates.ranked(self._clock())
 
-    async def call(self, request: Request, deadline_seconds: float) -> object:
+    async def call(self, request: EncodedRequest, deadline_seconds: float) -> object:
         """Return the response of any tracker, or raise `TrackerError` by the deadline.
 
         There is one exception to the deadline. If a node-local rejection arrives before the cluster size is
         known, the pool discovers the other nodes and repeats the call with a new deadline.
         """
+        if self._outdated_release:
+            await self.status(deadline_seconds, request.login)  # The trackers may have been upgraded since.
+            self._reject_outdated_trackers()
         try:
             response = await self._failover.call(request, deadline_seconds)
         except ApiProblem as error:
@@ -141,7 +146,14 @@ class TrackerPool:
             self._start_discovery(request.login)
         return response
 
-    async def call_one(self, tracker: str, request: Request, deadline_seconds: float) -> object:
+    def _reject_outdated_trackers(self) -> None:
+        if self._outdated_release:
+            raise Unavailable(
+                f"the trackers run Trimaran {self._outdated_release}, but this device needs {OLDEST_RELEASE} or later",
+                hint="Ask an operator to upgrade the trackers.",
+            )
+
+    async def call_one(self, tracker: str, request: EncodedRequest, deadline_seconds: float) -> object:
         """Return the response of one specific tracker, without retries. Raises `TrackerError`."""
         url = tracker_url(tracker)
         result = await self._exchange.send(
@@ -153,12 +165,12 @@ class TrackerPool:
             )
         if isinstance(result, Failed):
             raise Unavailable(f"{url}: {result.message}", code=result.code, hint=result.hint)
-        if isinstance(result, Rejected):
+        if isinstance(result, RejectedAttempt):
             raise ApiProblem(result.problem)
         return result.value
 
     async def stream_lines(
-        self, tracker: str, request: Request, silence_seconds: float
+        self, tracker: str, request: EncodedRequest, silence_seconds: float
     ) -> AsyncIterator[bytes]:
         """Yield the lines of a streaming response from one tracker.
 
@@ -179,12 +191,12 @@ class TrackerPool:
             raise Unavailable(f"{url}: {classify_failure(error).message}") from error
         raise Unavailable(f"{url}: the tracker closed the stream")
 
-    async def download(self, request: Request, file: BinaryIO) -> None:
+    async def download(self, request: EncodedRequest, file: BinaryIO) -> None:
         """Download the response into `file`, trying each tracker until one succeeds. Raises `TrackerError`."""
         failures = []
         for url in self.candidates.urls():
             result = await self._exchange.download(url, request, file)
-            if isinstance(result, Rejected):
+            if isinstance(result, RejectedAttempt):
                 raise ApiProblem(result.problem)
             if not isinstance(result, Failed):
                 return
@@ -206,6 +218,8 @@ class TrackerPool:
         has_homes = bool(response.addresses) or any(node.addresses != [] for node in response.nodes)
         self._next_discovery_at = self._clock() + (HOME_LEARN_SECONDS if has_homes else LEARN_SECONDS)
         self.candidates.node_count = len(response.nodes)
+        # Supported nodes do not connect to an outdated one, so if that has a quorum, the cluster is outdated.
+        self._outdated_release = response.version if response.quorum and is_outdated(response.version) else ""
         urls = [*response.addresses, *(url for node in response.nodes for url in node.urls)]
         # A node in a home that has no quorum may know less than this client, and none tells everything to everyone.
         if (has_homes and not response.quorum) or any(node.addresses is None for node in response.nodes):
@@ -224,7 +238,7 @@ class TrackerPool:
         return tuple(url for url in node.addresses if not is_local_url(url))
 
     async def watch(
-        self, request: Callable[[int], Request], since: int, silence_seconds: float
+        self, request: Callable[[int], EncodedRequest], since: int, silence_seconds: float
     ) -> AsyncIterator[WatchMessage | Heartbeat]:
         """Yield events after revision `since`, and heartbeats, failing over as needed. See `WatchStream`.
 
@@ -234,6 +248,7 @@ class TrackerPool:
         watch = WatchStream(self._exchange, self.candidates, self._clock, silence_seconds)
         async with aclosing(watch.messages(request, since)) as stream:
             async for item in stream:
+                self._reject_outdated_trackers()
                 # Key events signal membership changes. A new node first adds its signing key, and may soon be
                 # the only node left. A removed node's keys are retired, and its address updates must no
                 # longer be trusted.

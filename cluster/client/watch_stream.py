@@ -33,10 +33,10 @@ from cluster.api.types import Problem, WatchMessage
 from cluster.client.candidates import Candidates
 from cluster.client.errors import ApiProblem, HistoryGone, Unavailable
 from cluster.client.http_exchange import (
+    EncodedRequest,
     Exchange,
     Failed,
-    Rejected,
-    Request,
+    RejectedAttempt,
     classify_error,
     classify_failure,
     is_node_local_rejection,
@@ -142,7 +142,7 @@ class WatchStream:
         self._has_heartbeat = False  # Whether the current connection has delivered a heartbeat.
 
     async def messages(
-        self, request: Callable[[int], Request], since: int
+        self, request: Callable[[int], EncodedRequest], since: int
     ) -> AsyncGenerator[WatchMessage | Heartbeat]:
         """Yield messages after revision `since`, and heartbeats. `request` builds the request for a revision.
 
@@ -199,7 +199,7 @@ class WatchStream:
         return len(rejected_by) >= min(2, node_count)
 
     async def _stream_from(
-        self, url: str, request: Request, connect_seconds: float
+        self, url: str, request: EncodedRequest, connect_seconds: float
     ) -> AsyncIterator[WatchMessage | Heartbeat]:
         """Yield the items of one connection. Always ends by raising `_StreamEndedError` or `ApiProblem`."""
         connecting = aiohttp.ClientTimeout(total=None, connect=connect_seconds)
@@ -272,7 +272,7 @@ def _parse_message(data: str) -> WatchMessage:
         raise EventStreamError("malformed event") from error
 
 
-def _error_for(result: Rejected | Failed) -> Exception:
+def _error_for(result: RejectedAttempt | Failed) -> Exception:
     """Return `HistoryGone` for 410, `ApiProblem` for other client errors, and `_StreamEndedError` to fail over."""
     if isinstance(result, Failed):
         return _StreamEndedError(result.message)

@@ -38,6 +38,7 @@ PARALLEL_MAX: Final = 8
 async def maintain_discovery_secret(service: Service) -> None:
     """On the leader, create the secret once a node is in a home, and replace it when a node is removed."""
     state = service.state
+    # A new or restarted cluster may still have an earlier version, until the leader raises it.
     if not service.consensus.is_leader() or state.cluster_version < CLUSTER_VERSION_1_2:
         return
     node_ids, current = tuple(sorted(service.members())), state.discovery_secrets.get(DISCOVERY_SECRET)

@@ -85,7 +85,7 @@ def certificate_finding(name: str, ends: datetime, now: datetime, soon_days: int
 def _check_certificates(folder: DataFolder, now: datetime) -> Iterator[Finding]:
     renewal = "A running node with ca/ca.key renews it automatically. See the node's log for the error."
     for name, path, soon_days, advice in (
-        ("CA", folder.ca, _CA_DAYS, "See docs/guides/certificates.md"),
+        ("CA", folder.ca, _CA_DAYS, "See docs/guides/cluster.md"),
         ("this node", folder.certificate, _RENEWAL_DAYS, renewal),
         ("this node's authority for peers", folder.peer_authority, _RENEWAL_DAYS, renewal),
     ):

@@ -36,7 +36,7 @@ from cluster.consensus import (
     NodeInfo,
     Role,
 )
-from cluster.http.server import LimitedSite, make_runner
+from cluster.http.server import CLOSE_SECONDS, TrackerServer
 from cluster.node import dht_discovery
 from cluster.node.certificates import authority as tls
 from cluster.node.certificates.renewal import CertificateRenewal, renew_if_due
@@ -173,7 +173,7 @@ async def open_node(config: NodeConfig, on_fatal: Callable[[str], None]) -> Asyn
         on_change=service.hub.publish,
         on_restore=lambda: freeze_restored_state(service.on_snapshot_restored),
     )
-    runner = make_runner(service)
+    server = TrackerServer(service)
     listener = _listen(config.http_listen)
     try:
         await consensus.start()
@@ -200,7 +200,6 @@ async def open_node(config: NodeConfig, on_fatal: Callable[[str], None]) -> Asyn
         gc.freeze()  # Exclude the long-lived objects loaded at start-up from garbage collection.
         await service.start()
         await _close_registration(folder, service)
-        await runner.setup()
         contexts = credentials.https, credentials.raft_server, credentials.raft_client
         service.ca_rotation = renewal = CertificateRenewal(
             config, contexts, authority.reload, clock_error=service.clock_error
@@ -223,8 +222,8 @@ async def open_node(config: NodeConfig, on_fatal: Callable[[str], None]) -> Asyn
             "discovery secret", partial(maintain_discovery_secret, service), MEMBERSHIP_POLL_SECONDS
         )
         background_tasks.append(asyncio.create_task(_propose_addresses(credentials.node, moves, service)))
-        site = LimitedSite(runner, listener, credentials.https, service)
-        await site.start()
+        server.tls = credentials.https
+        server.accept_from(listener)
         yield RunningNode(config.node_id, config.http, str(config.raft), os.getpid(), str(config.data_dir))
         if links.is_in_home and consensus.status().role is Role.REMOVED:
             write_durably(folder.removed_marker, b"")
@@ -235,7 +234,6 @@ async def open_node(config: NodeConfig, on_fatal: Callable[[str], None]) -> Asyn
         admission_task.cancel()
         await _transfer_leadership(consensus)
         await service.stop()
-        await site.stop()
     finally:
         # This runs after a failed start and also after the graceful shutdown, so each step must be safe both
         # for a component that never started and for one that has already stopped.
@@ -243,10 +241,10 @@ async def open_node(config: NodeConfig, on_fatal: Callable[[str], None]) -> Asyn
         member_urls_task.cancel()
         await cancel_and_wait(*background_tasks)
         await periodic_tasks.stop()
+        await server.stop_listening()
         listener.close()
         await service.stop()
-        if runner.server is not None:  # `runner.setup` has run.
-            await runner.cleanup()
+        await server.close_connections(CLOSE_SECONDS)
         await consensus.stop()
 
 

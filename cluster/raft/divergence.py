@@ -2,7 +2,7 @@
 
 Raft assumes that the state machine is deterministic. A bug can break this assumption: a command may raise an
 exception on one node only, or succeed when an upgraded node replays it. See "Internal errors" in
-docs/concepts/raft.md.
+docs/design/raft.md.
 
 An error record (`internal_errors`) is the number of failed commands, and a checksum of them. Nodes with the
 same record at the same log index have the same state. Nodes exchange their records in `ErrorReport` messages,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Container, Mapping
 from dataclasses import replace
 
-from cluster.consensus import ConsensusStatus, NodeInfo, NodeStatus, Role
+from cluster.consensus import ConsensusStatus, NodeInfo, RaftNodeStatus, Role
 from cluster.raft.algorithm.raft import Raft
 from cluster.raft.algorithm.syncobj_adapter import CANDIDATE
 from cluster.raft.disk_health import DiskHealth
@@ -63,7 +63,7 @@ def _role(raft: Raft, membership: Membership) -> Role:
     return Role.CANDIDATE if state.role == CANDIDATE else Role.FOLLOWER
 
 
-def _node_status(raft: Raft, node: NodeInfo, *, is_voter: bool) -> NodeStatus:
+def _node_status(raft: Raft, node: NodeInfo, *, is_voter: bool) -> RaftNodeStatus:
     """Return one member's status. Only the leader knows the progress of the other members."""
     state, node_id = raft.state, node.node_id
     if not is_voter:
@@ -73,15 +73,15 @@ def _node_status(raft: Raft, node: NodeInfo, *, is_voter: bool) -> NodeStatus:
     else:
         role = Role.FOLLOWER
     if node_id == state.node_id:
-        return NodeStatus(
+        return RaftNodeStatus(
             node, role, reachable=True, applied=state.applied_index, committed=state.commit_index
         )
     reachable = state.host.is_connected(node_id)
     progress = state.progress.get(node_id)
     if not state.is_leader or progress is None:
-        return NodeStatus(node, role, reachable, applied=0, committed=0)
+        return RaftNodeStatus(node, role, reachable, applied=0, committed=0)
     committed = min(progress.match_index, state.commit_index)
-    return NodeStatus(
+    return RaftNodeStatus(
         node,
         role,
         reachable,

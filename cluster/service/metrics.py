@@ -14,7 +14,7 @@ from prometheus_client.core import GaugeMetricFamily, Metric
 _LATENCY_BUCKETS = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
 
 
-class Metrics:
+class NodeMetrics:
     """The metrics of one node.
 
     Each instance has its own registry, because tests run several nodes per process. Its collectors run in a

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from cluster.api import problems as kinds
 from cluster.consensus import Applied, Consensus, Rejected, RejectionReason
 from cluster.service import problems
-from cluster.service.metrics import Metrics
+from cluster.service.metrics import NodeMetrics
 from cluster.service.problems import ProblemError
 from state_machine import codec, outcomes
 from state_machine.commands import BeginTimeline
@@ -21,7 +21,12 @@ class Proposer:
     """
 
     def __init__(
-        self, consensus: Consensus, *, metrics: Metrics, deadline_seconds: float, wall_ms: Callable[[], int]
+        self,
+        consensus: Consensus,
+        *,
+        metrics: NodeMetrics,
+        deadline_seconds: float,
+        wall_ms: Callable[[], int],
     ) -> None:
         self._consensus = consensus
         self._metrics = metrics

@@ -19,6 +19,7 @@ from msgspec.structs import asdict
 
 from cluster.api import problems as kinds
 from cluster.api.logins import LoginClaims
+from cluster.api.positions import POSITION_HEADER
 from cluster.api.routes import VERSION_HEADER
 from cluster.service.authority import Operator
 from cluster.service.problems import ProblemError
@@ -27,7 +28,7 @@ from state_machine.limits import REQUEST_ID_AHEAD_MS_MAX
 from state_machine.schema.names import uuid7_ms
 from state_machine.schema.operations import Route
 from trimaran.network.acceptor import client_network
-from trimaran.releases import SILENT_VERSION, release_of
+from trimaran.releases import release_of
 
 # The fields of commands that come from the node's clock and settings, and so differ between retries.
 _TIME_FIELDS = frozenset({"at_ms", "expires_ms", "stale_after_ms", "token_expiry_ms"})
@@ -88,8 +89,15 @@ class Request:
 
 
 def client_version(http_request: web.BaseRequest) -> str:
-    """Return the release that a request's sender claims to run."""
-    return release_of(http_request.headers.get(VERSION_HEADER, "")) or SILENT_VERSION
+    """Return the release of Trimaran that has sent a request, or "" for any other client."""
+    headers = http_request.headers
+    # Release 1.0 does not name itself. A script may send a position too, but not with the same two other headers.
+    is_first_release = (
+        POSITION_HEADER in headers
+        and headers.get("Accept", "").endswith(", application/problem+json")
+        and "aiohttp/" in headers.get("User-Agent", "")
+    )
+    return release_of(headers.get(VERSION_HEADER, "1.0" if is_first_release else ""))
 
 
 def request_hash(command: AnyCommand) -> bytes:

@@ -40,8 +40,10 @@ from trimaran.system.ownership import (
     reject_planted_path,
 )
 from trimaran.version_cache import (
+    CACHE_FORMAT,
     CACHE_MARKER,
     FILES,
+    FORMAT_FILE,
     LOCK,
     RECORD,
     CachedFile,
@@ -67,6 +69,9 @@ def create_share_directory(share: Path) -> None:
             file.write(_MARKER_TEXT)
         if not is_owned_by_user(link_status(marker), root):
             raise PermissionError(errno.EACCES, "it belongs to another user")
+        CACHE_FORMAT.check(root)
+        with suppress(FileExistsError), create_file(root / FORMAT_FILE, 0o644) as file:
+            file.write(f"{CACHE_FORMAT.current}\n".encode())
         with suppress(FileExistsError):
             create_file(root / LOCK).close()
         if (mode := root.stat().st_mode) & 0o022:
@@ -115,7 +120,7 @@ def import_chunk_lists(store: Store, version: StoredVersion) -> None:
     record, chunks = version.record, store.index.chunks
     group = GroupKey(record.group, record.group_id)
     if missing := set(record.chunked_hashes) - chunks.hashes_with_chunk_lists(group, record.chunked_hashes):
-        with suppress(FileNotFoundError, ValueError):  # Release 1.0 kept the lists only in the home.
+        with suppress(FileNotFoundError, ValueError):  # A version that release 1.0 has stored has no lists.
             encoded = msgspec.msgpack.decode((version.directory / CHUNK_LISTS).read_bytes(), type=list[bytes])
             chunks.put_chunk_lists(
                 group, [item for item in map(ChunkList, encoded) if item.file_hash in missing]

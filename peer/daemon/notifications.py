@@ -95,7 +95,7 @@ def _request_notice(group: str, text: str) -> Notice:
     return Notice((text,), text, f"group/{quote(group, safe='')}/people")
 
 
-class Notifications:
+class DesktopNotifications:
     """Collects the notices of one daemon, and shows the new ones together. Use it only on the event loop."""
 
     def __init__(self, host: Host, tasks: Supervisor) -> None:

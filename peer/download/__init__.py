@@ -1,6 +1,6 @@
 """Downloads and range reads: fetching the files of a version from other peers.
 
-A `Download` fetches files into a staging folder. Its caller, which is sync or a replica, then moves them into
-place. A `Reading` fetches byte ranges into the read cache. Both use a `DownloadDriver` to request pieces, and
+A `Download` fetches files into a staging folder. Its caller then moves them into place.
+A `Reading` fetches byte ranges into the read cache. Both use a `DownloadDriver` to request pieces, and
 `DownloadQueue` decides which downloads may run.
 """

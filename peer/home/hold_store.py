@@ -11,7 +11,7 @@ from typing import Any, Final, Protocol
 import msgspec
 from msgspec.structs import replace
 
-from peer.home.holds import EARLIER, SECRET, Hold, Holds, split_stored_copy
+from peer.home.holds import EARLIER, SECRET, Hold, Holds
 from peer.home.records import WorkingCopy
 
 SETTING_PREFIX: Final = "holds/"  # The id of a working copy follows.
@@ -100,11 +100,3 @@ class HoldStore:
         """Save what is unsaved, and a new path or name, together with a working copy. Blocks."""
         if copy.id in self._by_id:
             self.put(copy, self._by_id[copy.id])
-
-    def take_from(self, copy: WorkingCopy, body: bytes) -> WorkingCopy:
-        """Take over the holds that a release up to 1.2 has stored in a working copy's `body`, and return the rest."""
-        copy, holds = split_stored_copy(copy, body)
-        if holds != _NONE and copy.id not in self._by_id:
-            self._by_id = self._by_id | {copy.id: holds.of(copy)}
-            self._unsaved.add(copy.id)
-        return copy

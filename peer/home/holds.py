@@ -8,12 +8,10 @@ from __future__ import annotations
 
 from typing import Final, Literal
 
-import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
 from peer.home.records import PathIssue, WorkingCopy
-from peer.paths import path_in_share
 
 # The values of `Hold.code`. The first four wait for an answer, and are also the codes of their issues and questions.
 SECRET: Final = "secrets"  # noqa: S105 - a code
@@ -99,44 +97,3 @@ class Holds(Struct, frozen=True, kw_only=True):
         """Return what another working copy with the same files starts from. It gets no permission."""
         entries = {path: hold for path, hold in self.entries.items() if hold.code != ALLOWED}
         return Holds(copy_id=self.copy_id, entries=entries, rules=self.rules, former_rules=self.former_rules)
-
-
-class _StoredChange(Struct, array_like=True):
-    kind: str
-    mtime_ns: int = 0
-    is_confirmed: bool = False
-    is_earlier: bool = False
-    inode: int = 0
-    absent_since: float = 0.0
-    is_undone: bool = False
-
-
-class _StoredCopy(Struct):
-    """The fields in which the homes of releases up to 1.2 store a working copy's holds."""
-
-    held: dict[str, _StoredChange] = {}
-    membership: str = ""
-    database_copies: tuple[tuple[int, int], ...] = ()
-
-
-_stored_copy_decoder: Final = msgspec.msgpack.Decoder(_StoredCopy)
-
-
-def split_stored_copy(copy: WorkingCopy, body: bytes) -> tuple[WorkingCopy, Holds]:
-    """Separate the holds from a working copy that a release up to 1.2 has stored as `body`."""
-    stored = _stored_copy_decoder.decode(body)
-    earlier = {path: old for path, old in stored.held.items() if old.is_earlier and not old.is_confirmed}
-    entries = {
-        path_in_share(path): Hold(
-            EARLIER,
-            EARLIER_CHANGE.message,
-            kind="deleted" if old.kind == "deleted" else "file" if old.inode else "folder",
-            inode=old.inode,
-            mtime_ns=old.mtime_ns,
-            is_undone=old.is_undone,
-        )
-        for path, old in earlier.items()
-    }
-    held = {path: change for path, change in copy.held.items() if path not in earlier}
-    holds = Holds(entries=entries, membership=stored.membership, database_copies=stored.database_copies)
-    return replace(copy, held=held), holds

@@ -39,7 +39,7 @@ import msgspec
 
 from cluster.api.signatures import signer_of
 from cluster.client.faults import Location
-from peer.home.state_db import write_format_number
+from peer.home.migrations import MIGRATION_STEPS, write_format_number
 from peer.manifest import Manifest
 from peer.manifest_folder import HASH_GLOB, PAGE_SUFFIX, ManifestFolder
 from peer.paths import staging_name
@@ -48,7 +48,6 @@ from trimaran.errors import ConflictError, UsageError
 from trimaran.home import HOME_FORMAT, SIGN_IN_FILE, STATE_FILE, has_tracker
 from trimaran.key_directories import make_key_directory
 from trimaran.network.addresses import is_local_url
-from trimaran.stored_format import MigrationSteps
 from trimaran.structs import FrozenStruct
 from trimaran.system import locks
 from trimaran.system.durable_files import write_durably
@@ -59,7 +58,6 @@ KEY_FILE = "peer.key"
 LOGIN_FILE = "login.pem"
 PENDING_USER_FILE = "pending-user"
 UNUSED_SECONDS = 3600.0  # The minimum age at which an unreferenced manifest is deleted.
-MIGRATION_STEPS: MigrationSteps = {}
 
 
 class HomeInUseError(ConflictError):

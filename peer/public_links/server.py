@@ -44,7 +44,7 @@ from peer.public_links.ranges import content_range, requested_range
 from peer.public_links.records import PublicLink
 from peer.router.port_mapping import PortMapping
 from peer.settings import PublicLinkAddress
-from peer.sharing.listener import SERVER_NAME, LimitedServer, connection_of
+from peer.sharing.listener import CLOSE_SECONDS, PeerListener, connection_of, connections_max
 from peer.sharing.uploads import Uploads, reset
 from peer.supervision.supervisor import Supervisor
 from peer.swarm.swarm import Swarms
@@ -52,12 +52,13 @@ from peer.tracker.local_addresses import LocalAddresses
 from trimaran.errors import TrimaranError, UsageError
 from trimaran.hints import command_line
 from trimaran.network.addresses import is_loopback, join_host_port
+from trimaran.network.http_server import SERVER_NAME, Slots
 from trimaran.tasks import KeyedLocks, cancel_and_wait, finish_even_if_cancelled
 
 log = logging.getLogger("trimaran.peer.public_links")
 
 
-CONNECTIONS_MAX: Final = 128
+DOWNLOADS_MAX: Final = 128
 BLOCK_BYTES: Final = 1 << 20  # The size of one disk read.
 WRITE_SECONDS_MAX: Final = 60.0  # A client that stops reading for this long is disconnected.
 IDLE_SECONDS_MAX: Final = 30.0
@@ -85,7 +86,7 @@ class PublicLinkServer:
         self._lock = KeyedLocks()
         self._had_links = len(self._links) > 0
         self._transfers: dict[asyncio.Transport, PublicLink] = {}  # The connections that are sending a file.
-        self._http: LimitedServer | None = None
+        self._http: PeerListener | None = None
         self._start_lock = asyncio.Lock()
         self._port = 0
         self._mapping: PortMapping | None = None
@@ -119,13 +120,14 @@ class PublicLinkServer:
         address = self._links.address
         host, _, port = address.listen.rpartition(":")
         tls = await asyncio.to_thread(_tls_context, address) if address.certificate or address.key else None
-        http = LimitedServer(
+        count = min(DOWNLOADS_MAX, connections_max() // 2)
+        http = PeerListener(
             self._handle,
-            tls=tls,
-            slots_max=CONNECTIONS_MAX,
+            Slots(count, count, count),  # All downloads may begin at the same moment.
             allows_pipelining=True,  # BitTorrent clients pipeline their requests to web seeds.
             idle_seconds=IDLE_SECONDS_MAX,
         )
+        http.tls = tls
         try:
             _, self._port = await http.listen(host.strip("[]"), int(port or 0))
         except OSError as error:
@@ -179,7 +181,7 @@ class PublicLinkServer:
         for transport in list(self._transfers):
             reset(transport)
         if self._http is not None:
-            await self._http.close_connections()
+            await self._http.close_connections(CLOSE_SECONDS)
         if self._mapping is not None:
             await self._mapping.close()
         await self._links.stop()
@@ -203,10 +205,22 @@ class PublicLinkServer:
         link = self._links.find(secret) if kind == "s" else None
         if link is None or link.public_name != name:
             return _not_found()
-        assert self._http is not None
-        # A valid secret authenticates the connection for the purpose of the connection limits.
+        # Only a running request with a valid secret has an authenticated slot, so none is ever evicted.
         connection = connection_of(request)
-        self._http.mark_authenticated(connection, connection.network)
+        if connection.server.is_full:
+            busy = _plain(503, "Too many downloads are running. Try again later.", {"Retry-After": "30"})
+            busy.force_close()
+            return busy
+        connection.server.mark_authenticated(connection, connection.network)
+        try:
+            return await self._serve_link(request, link, parts, query)
+        finally:
+            connection.server.mark_unauthenticated(connection)
+
+    async def _serve_link(
+        self, request: web.BaseRequest, link: PublicLink, parts: list[str], query: str
+    ) -> web.StreamResponse:
+        """Send the file or the folder index at the path `parts` within a link."""
         manifest = await self._run_for(link, self._links.manifest_loader(link))
         group = self._links.group_if_servable(link)  # The link's group, or None while the link is suspended.
         if group is None:
@@ -273,6 +287,8 @@ class PublicLinkServer:
         transport = request.transport
         if transport is None or transport.is_closing():
             return response
+        # The download keeps its slot until the kernel has all of it, because an idle connection may be evicted.
+        transport.set_write_buffer_limits(high=1)
         self._transfers[transport] = link
         try:
             if not await self._send_bytes(request, response, link, group, entry, part):
@@ -413,7 +429,7 @@ def _tls_context(address: PublicLinkAddress) -> ssl.SSLContext:
     return context
 
 
-async def _reload_certificate(http: LimitedServer, address: PublicLinkAddress) -> None:
+async def _reload_certificate(http: PeerListener, address: PublicLinkAddress) -> None:
     """Reload the certificate periodically, so that a renewal needs no restart."""
     while True:
         await asyncio.sleep(CERTIFICATE_SECONDS)

@@ -73,7 +73,7 @@ TOO_MANY_VERSIONS: Final = Problem(
 )
 
 
-class Job(Struct, kw_only=True, eq=False):
+class DownloadJob(Struct, kw_only=True, eq=False):
     version: t.FileView
     head: t.FileView  # The newest version of the share when the job was planned.
     first: int  # The first version number that the replica's claim covers.
@@ -91,7 +91,7 @@ class Job(Struct, kw_only=True, eq=False):
         return self.download is not None and self.download.is_stalled
 
 
-class Failure(NamedTuple):
+class FailedDownload(NamedTuple):
     name: str
     problem: Problem
     retry_at: float  # Monotonic time.
@@ -110,21 +110,21 @@ class ReplicaDownloads:
 
     def __post_init__(self) -> None:
         self.retry_seconds = self._agent.timings.rescan_seconds
-        self.jobs: dict[Path, Job] = {}  # By staging path. A job is here from `plan` on.
+        self.jobs: dict[Path, DownloadJob] = {}  # By staging path. A job is here from `plan` on.
         # By share id and manifest id, because any member can list a manifest id under another share.
-        self.failures: dict[int, dict[str, Failure]] = {}
+        self.failures: dict[int, dict[str, FailedDownload]] = {}
         # The names of the shares that are waiting because of `JOBS_PER_AUTHOR_MAX`, by author.
         self.backlog: defaultdict[str, set[str]] = defaultdict(set)
         self.too_large: dict[str, Problem] = {}  # By name: the shares for which the replica is too full.
         self._resumable: set[Path] = set()  # The staging directories of versions that are still wanted.
         self._quota_lock = asyncio.Lock()
 
-    def jobs_for_share(self, share_id: int) -> list[Job]:
+    def jobs_for_share(self, share_id: int) -> list[DownloadJob]:
         return [job for job in self.jobs.values() if job.version.share_id == share_id]
 
     # --- Planning ---
 
-    async def plan(self, head: t.FileView, first: int, missing: list[t.FileView]) -> list[Job]:
+    async def plan(self, head: t.FileView, first: int, missing: list[t.FileView]) -> list[DownloadJob]:
         """Create jobs for the `missing` versions of a share, as far as lanes and space allow.
 
         `missing` must be ordered newest first. If it includes the head, that entry must be the same object as
@@ -161,7 +161,7 @@ class ReplicaDownloads:
             if (problem := await self._why_too_large(version, needed_bytes)) is not None:
                 self.too_large[version.name] = problem
                 continue
-            job = Job(
+            job = DownloadJob(
                 version=version,
                 head=head,
                 first=first,
@@ -182,7 +182,7 @@ class ReplicaDownloads:
         self._resumable.add(path)
         return path
 
-    def last_failure(self, version: t.FileView) -> Failure | None:
+    def last_failure(self, version: t.FileView) -> FailedDownload | None:
         """Return the last failure of a version, unless a rename may have caused it."""
         failure = self.failures.get(version.share_id, {}).get(version.manifest_id)
         return failure if failure is not None and failure.name == version.name else None
@@ -256,7 +256,7 @@ class ReplicaDownloads:
             free_bytes = min(free_bytes, quota_bytes - self._stored_bytes())
         return free_bytes + total_used_bytes(trash.evictable_rows(trash.rows(folder)))
 
-    async def _reserve(self, job: Job, needed_bytes: int) -> None:
+    async def _reserve(self, job: DownloadJob, needed_bytes: int) -> None:
         """Reserve a part of the quota for a job, evicting trash if necessary. Raises NoSpaceError."""
         inventory = self._inventory
         async with self._quota_lock:
@@ -274,30 +274,30 @@ class ReplicaDownloads:
                 await asyncio.to_thread(inventory.require_quota, others_bytes + needed_bytes)
             job.reserved_bytes = needed_bytes
 
-    async def _reserve_metadata(self, job: Job, needed_bytes: int) -> None:
+    async def _reserve_metadata(self, job: DownloadJob, needed_bytes: int) -> None:
         """Check the disk and the quota for data other than files, which the download checks. Raises NoSpaceError."""
         await asyncio.to_thread(self._inventory.require_disk_space, needed_bytes)
         await self._reserve(job, max(job.reserved_bytes, needed_bytes))
 
     # --- Running ---
 
-    def start(self, job: Job, response: t.AssignmentsResponse) -> None:
+    def start(self, job: DownloadJob, response: t.AssignmentsResponse) -> None:
         job.task = asyncio.create_task(self._run(job, response))
 
-    async def cancel(self, jobs: list[Job]) -> None:
+    async def cancel(self, jobs: list[DownloadJob]) -> None:
         """Stop jobs. What they have fetched stays in their staging directories."""
         await cancel_and_wait(*(job.task for job in jobs))
         for job in jobs:
             self._remove(job)
 
-    def _remove(self, job: Job) -> None:
+    def _remove(self, job: DownloadJob) -> None:
         """Free a job's lane, and have one share from its author's backlog reconciled again."""
         if self.jobs.get(job.staging_path) is job:
             del self.jobs[job.staging_path]
             if waiting := self.backlog.get(job.version.shared_by):
                 self._inventory.on_change(waiting.pop())
 
-    async def _run(self, job: Job, response: t.AssignmentsResponse) -> None:
+    async def _run(self, job: DownloadJob, response: t.AssignmentsResponse) -> None:
         """Run a job, record its outcome for the retry backoff, and have its share reconciled again."""
         version, problem = job.version, None
         try:
@@ -317,12 +317,14 @@ class ReplicaDownloads:
             failures.pop(version.manifest_id, None)
         else:
             delay_seconds = self.retry_seconds * (1 if version.seeders else NO_SEEDER_RETRY_FACTOR)
-            failures[version.manifest_id] = Failure(version.name, problem, time.monotonic() + delay_seconds)
+            failures[version.manifest_id] = FailedDownload(
+                version.name, problem, time.monotonic() + delay_seconds
+            )
         self._remove(job)
         share = self._inventory.shares.get(version.share_id)
         self._inventory.on_change(share.record.name if share else version.name)
 
-    async def _download(self, job: Job, response: t.AssignmentsResponse) -> None:
+    async def _download(self, job: DownloadJob, response: t.AssignmentsResponse) -> None:
         """Download the missing objects of a version. Only an express job may leave the version incomplete."""
         inventory, version = self._inventory, job.version
         async with (
@@ -369,7 +371,7 @@ class ReplicaDownloads:
             )
 
     async def _choose_files(
-        self, job: Job, download: Download, sizes: dict[bytes, int], started_at: float
+        self, job: DownloadJob, download: Download, sizes: dict[bytes, int], started_at: float
     ) -> None:
         """Set `job.fetching` to the files in `sizes` that no other download is fetching. Wait until there are any."""
         job.fetching = {}
@@ -387,7 +389,7 @@ class ReplicaDownloads:
         download.activity = Activity(self._agent.timings.stall_seconds)
 
     async def _run_until_preempted(
-        self, job: Job, fetch: asyncio.Task[set[bytes]], started_at: float
+        self, job: DownloadJob, fetch: asyncio.Task[set[bytes]], started_at: float
     ) -> set[bytes] | None:
         """Return the result of a job's transfer, or cancel it when a synced folder wants the same files."""
         try:
@@ -400,7 +402,7 @@ class ReplicaDownloads:
         finally:
             await cancel_and_wait(fetch)
 
-    def _synced_files(self, job: Job, sizes: dict[bytes, int], started_at: float) -> set[bytes]:
+    def _synced_files(self, job: DownloadJob, sizes: dict[bytes, int], started_at: float) -> set[bytes]:
         """Return the hashes in `sizes` that a job should leave to the downloads of synced folders."""
         found: set[bytes] = set()
         for other in self._downloads.unfinished():
@@ -415,7 +417,7 @@ class ReplicaDownloads:
                 found |= _worth_waiting_for(other.wanted_hashes, sizes, started_at)
         return found
 
-    def _move_staged(self, job: Job, share: StoredShare, file_hashes: Iterable[bytes]) -> None:
+    def _move_staged(self, job: DownloadJob, share: StoredShare, file_hashes: Iterable[bytes]) -> None:
         """Turn the completely staged files into objects. Blocks."""
         assert job.download is not None and job.download.staging is not None
         staging = job.download.staging

@@ -21,7 +21,7 @@ from cluster.client.errors import TrackerError
 from peer.download.downloads import Downloads
 from peer.download.space import DiskSpace
 from peer.replica.directory import Owner, migrate, read_owner
-from peer.replica.downloads import Job, Problem, ReplicaDownloads
+from peer.replica.downloads import DownloadJob, Problem, ReplicaDownloads
 from peer.replica.inventory import Inventory, ReplicaConfig
 from peer.replica.rules import EvictionStep, LocalShareState, StoreVersions, next_replica_action
 from peer.replica.scrub import Scrubber
@@ -58,7 +58,7 @@ class _Actions(Struct):
 
     claims: dict[str, int] = {}  # The first version number to claim, by name.
     releases: list[str] = []  # The names of the shares to release.
-    jobs: list[Job] = []  # These are started unless their share's claim is rejected.
+    jobs: list[DownloadJob] = []  # These are started unless their share's claim is rejected.
 
 
 class Replica:

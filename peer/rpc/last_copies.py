@@ -13,15 +13,15 @@ from peer.home.records import GroupKey, WorkingCopy
 from peer.replica.inventory import Inventory
 from peer.replica.objects import StoredShare
 from peer.session.engine import Engine
-from peer.sharing.copy_check import Content, Discard
+from peer.sharing.copy_check import Content, DiscardedContent
 from peer.storage.index import ContentScope, FileStatus, Index, TrashRow, is_file
 from trimaran.reports import OnProgress
 from trimaran.version_cache import StoredVersion
 
 
-async def of_unshare(engine: Engine, group: str, name: str) -> list[Discard]:
+async def of_unshare(engine: Engine, group: str, name: str) -> list[DiscardedContent]:
     """Return the snapshots that this device would delete, and then the files that it would stop serving."""
-    discards: list[Discard] = []
+    discards: list[DiscardedContent] = []
     for live in engine.sync.copies.by_name(group, name):
         copy = live.copy
         if copy.base is None or copy.is_removed or live.view.lost_reason or live.has_unfinished_download:
@@ -34,8 +34,10 @@ async def of_unshare(engine: Engine, group: str, name: str) -> list[Discard]:
                 for row in await asyncio.to_thread(engine.store.index.snapshots, copy.group, copy.share_id)
                 if row.content not in files
             }
-            discards.insert(0, Discard(copy.group, name, snapshots, copy.base.version, lists_files=True))
-            discards.append(Discard(copy.group, name, files, copy.base.version))
+            discards.insert(
+                0, DiscardedContent(copy.group, name, snapshots, copy.base.version, lists_files=True)
+            )
+            discards.append(DiscardedContent(copy.group, name, files, copy.base.version))
     return discards
 
 
@@ -47,14 +49,16 @@ def _served_files(index: Index, copy: WorkingCopy) -> dict[bytes, Content]:
     }
 
 
-async def of_replica(engine: Engine, group: str) -> list[Discard]:
+async def of_replica(engine: Engine, group: str) -> list[DiscardedContent]:
     """Return the files of the listed versions in this device's replica of a group."""
     if (replica := engine.replicas.by_group.get(group)) is None:
         return []
     inventory = replica.inventory
     heads = engine.agent.views.get(inventory.group).shares
     return [
-        Discard(inventory.group, share.record.name, await asyncio.to_thread(_stored_files, inventory, share))
+        DiscardedContent(
+            inventory.group, share.record.name, await asyncio.to_thread(_stored_files, inventory, share)
+        )
         for share in list(inventory.shares.values())
         if share.id in heads or not engine.agent.views.get(inventory.group).is_loaded
     ]
@@ -87,7 +91,7 @@ async def in_trash(engine: Engine, rows: Sequence[TrashRow], on_progress: OnProg
     for (group, share_id), entries in by_share.items():
         head = engine.agent.views.get(group).shares.get(share_id)
         files = {row.content: Content(row.path, row.size_bytes) for row in entries}
-        discard = Discard(group, (head or entries[-1]).name, files, entries[-1].version or None)
+        discard = DiscardedContent(group, (head or entries[-1]).name, files, entries[-1].version or None)
         unconfirmed = await engine.copy_check.last_copies(discard, on_progress)
         last += [row for row in entries if row.content in unconfirmed]
     return last
@@ -112,7 +116,7 @@ async def in_cache(
                 continue
         cached = await asyncio.to_thread(record.files)
         files = {file.file_hash: Content(file.path, file.size_bytes) for file in cached}
-        discard = Discard(GroupKey(record.group, record.group_id), name, files, record.version)
+        discard = DiscardedContent(GroupKey(record.group, record.group_id), name, files, record.version)
         if await engine.copy_check.last_copies(discard, on_progress):
             last.append(version)
     return last

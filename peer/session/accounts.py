@@ -66,9 +66,7 @@ def _cluster_of(user: str, trackers: list[str], status: StatusResponse) -> HomeC
         node_keys=tuple(node.key_fingerprint for node in status.nodes if node.role != "removed"),
         node_urls=tuple(url for node in status.nodes if node.role != "removed" for url in node.urls),
         is_in_a_home=bool(status.addresses),  # Only a tracker on a member's device reports its addresses.
-        nodes=tuple(
-            Location(node.id, status.is_in_home(node), node.user, node.device) for node in status.nodes
-        ),
+        nodes=tuple(Location(node.id, node.is_in_home, node.user, node.device) for node in status.nodes),
         # Without a quorum, the key and the membership may be old ones.
         public_urls=public_urls if status.quorum else {},
         discovery_key=status.discovery_key if status.quorum else "",

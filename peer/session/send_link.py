@@ -36,7 +36,7 @@ from trimaran.system.durable_files import write_durably
 RECEIVERS_MAX: Final = 1024
 
 
-class Receiver(FrozenStruct):
+class Recipient(FrozenStruct):
     """Another peer in the link's swarm."""
 
     peer_id: str
@@ -118,14 +118,14 @@ class LinkSession(LocalSession):
             addresses=tuple(engine.agent.announcer.addresses) or (f"https://127.0.0.1:{self.port}",),
         )
 
-    def receivers(self) -> list[Receiver]:
+    def receivers(self) -> list[Recipient]:
         """Return the connected peers, and those that have left since the previous call of this method."""
         assert self.engine is not None
         for swarm in self.engine.swarms:
             for connection in swarm.connections.values():
                 self._connections[connection.peer_id] = connection, swarm.pieces
         receivers = [
-            Receiver(
+            Recipient(
                 peer_id=connection.peer_id,
                 address=next(iter(connection.addresses), ""),
                 share=(connection.have or self._sent.get(connection.peer_id, 0)).bit_count() / max(1, pieces),

@@ -22,8 +22,8 @@ from cluster.client.errors import TrackerError
 from peer.errors import as_sentence
 from peer.home.records import GroupKey
 from peer.sharing.verifier import Verifier
-from peer.strategy.events import Failure
-from peer.swarm.client import FetchError, PeerClient, Request, Response
+from peer.strategy.events import RequestFailure
+from peer.swarm.client import FetchError, PeerClient, PeerRequest, Response
 from peer.swarm.connection_errors import describe_rejection
 from peer.swarm.dialer import Endpoint
 from peer.swarm.messages import VERIFIED_FILES_MAX, Verified, VerifyBody, swarm_path
@@ -51,7 +51,7 @@ class Content(NamedTuple):
 
 
 @dataclass
-class Discard:
+class DiscardedContent:
     """What a command would discard of one share."""
 
     group: GroupKey
@@ -80,7 +80,7 @@ class CopyCheck:
     _verifier: Verifier
 
     @asynccontextmanager
-    async def discarding(self, discard: Discard, on_progress: OnProgress) -> AsyncIterator[None]:
+    async def discarding(self, discard: DiscardedContent, on_progress: OnProgress) -> AsyncIterator[None]:
         """Enter a block that discards files, or raise `ConflictError` (`last-copy`) unless other devices confirm them all."""
         with self._verifier.discarding(discard.group, discard.files):
             left = Unconfirmed(_with_content(discard.files))
@@ -96,7 +96,7 @@ class CopyCheck:
                 )
             yield
 
-    async def last_copies(self, discard: Discard, on_progress: OnProgress) -> set[bytes]:
+    async def last_copies(self, discard: DiscardedContent, on_progress: OnProgress) -> set[bytes]:
         """Return those files of the trash or the cache of which no device, including this one, confirms a persistent copy."""
         left = Unconfirmed(_with_content(discard.files))
 
@@ -108,7 +108,9 @@ class CopyCheck:
         await self._ask_others(discard, left, on_progress)
         return set(left.files)
 
-    async def _ask_others(self, discard: Discard, left: Unconfirmed, on_progress: OnProgress) -> None:
+    async def _ask_others(
+        self, discard: DiscardedContent, left: Unconfirmed, on_progress: OnProgress
+    ) -> None:
         """Remove the files that other devices confirm from `left`."""
         asked = {self._agent.peer_id}
         for version in dict.fromkeys((None, discard.version)):
@@ -139,7 +141,7 @@ class CopyCheck:
             left.reasons.append(f"No other device has all of {discard.name}.")
 
     async def _find_holders(
-        self, discard: Discard, version: int | None
+        self, discard: DiscardedContent, version: int | None
     ) -> tuple[str, list[tuple[Holder, Endpoint | None]]]:
         """Return a version's manifest id, and its holders, best first. Those that are offline have no endpoint."""
         agent, group, name = self._agent, discard.group.name, discard.name
@@ -169,21 +171,21 @@ class CopyCheck:
         deadline = time.monotonic() + BUSY_SECONDS_MAX
         while True:
             token = self._agent.credentials.token(group.name) or ""
-            response = await self._peer_client.request(endpoint, Request(path, token, _buffer, encoded))
+            response = await self._peer_client.request(endpoint, PeerRequest(path, token, _buffer, encoded))
             if response.status != 429 or time.monotonic() >= deadline:
                 break
             await asyncio.sleep(BUSY_PAUSE_SECONDS)
         if response.status != 200:
-            raise FetchError(Failure.MALFORMED, _describe_error(response))
+            raise FetchError(RequestFailure.MALFORMED, _describe_error(response))
         with suppress(*DECODE_ERRORS):
             verified = msgspec.msgpack.decode(response.body, type=Verified)
             if verified.advances(body):
                 return verified
-        raise FetchError(Failure.MALFORMED, "its response is not understood")
+        raise FetchError(RequestFailure.MALFORMED, "its response is not understood")
 
 
 async def _confirm(
-    discard: Discard,
+    discard: DiscardedContent,
     left: Unconfirmed,
     device: str,
     verify: Callable[[VerifyBody], Awaitable[Verified]],
@@ -227,7 +229,7 @@ def _with_content(files: Mapping[bytes, Content]) -> dict[bytes, Content]:
 
 def _buffer(response: Response) -> memoryview:
     if response.length > _RESPONSE_BYTES_MAX:
-        raise FetchError(Failure.MALFORMED, "the response is too large")
+        raise FetchError(RequestFailure.MALFORMED, "the response is too large")
     return memoryview(bytearray(response.length))
 
 

@@ -238,9 +238,9 @@ class Withdrawals:
         try:
             proofs = (await client.send(listing)).withdrawals
         except ApiProblem as error:
-            if error.code not in ("no-such-route", "unsupported"):
+            if error.code != "unsupported":
                 raise
-            return []  # The trackers have yet to be upgraded, and record no content.
+            return []  # The cluster still runs release 1.2, and records no content.
         lost = _missing_from(proofs, known)
         if is_restored and proofs:
             versions = (await client.list_versions(head.group, head.name, file_id=head.share_id)).versions

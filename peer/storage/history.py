@@ -16,7 +16,7 @@ These rules keep them safe:
 - Only `Trash` deletes whole files, after verifying them. `Trash.evictable_rows` never returns an unpublished edit.
 - No state but `used_bytes` outlives an operation, so a file that did not fit is considered afresh the next time.
 
-The order of eviction is a separate, pure policy; see `most_valuable_first` and docs/decisions/history-store.md.
+The order of eviction is a separate, pure policy; see `most_valuable_first` and docs/design/storage.md.
 """
 
 from __future__ import annotations

@@ -34,7 +34,7 @@ class _Message(Struct, frozen=True, gc=False):
     """Base of all events and actions. They form no reference cycles, so the garbage collector skips them."""
 
 
-class Failure(Enum):
+class RequestFailure(Enum):
     """Why a piece request failed. The comments give the corresponding HTTP status."""
 
     BUSY = "the peer is busy"  # 429; `retry_after_seconds` says when to try again
@@ -48,7 +48,7 @@ class Failure(Enum):
     MALFORMED = "the response does not follow the protocol"
 
 
-class Fault(Enum):
+class Misbehavior(Enum):
     """A peer's misbehavior, as reported to the trackers. The values are part of the tracker API."""
 
     BAD_PIECE = "bad_piece"
@@ -145,7 +145,7 @@ class PieceCorrupt(_Message):
 
 class PieceFailed(_Message):
     request: int
-    failure: Failure
+    failure: RequestFailure
     retry_after_seconds: float = 0.0
 
 
@@ -258,7 +258,7 @@ class ReportPeer(_Message):
     """Report a peer to the trackers as soon as a tracker is reachable."""
 
     peer_id: str
-    fault: Fault
+    fault: Misbehavior
 
 
 class FindPeers(_Message):

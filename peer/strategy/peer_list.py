@@ -17,7 +17,7 @@ from typing import Final
 
 from peer.bitfield import PieceSet, without
 from peer.strategy import events as ev
-from peer.strategy.events import Action, Fault
+from peer.strategy.events import Action, Misbehavior
 from peer.strategy.peer_stats import ConnectionState, SourcePeer
 from peer.strategy.piece_picker import PiecePicker
 from trimaran.network.acceptor import ConnectionSlots
@@ -175,7 +175,7 @@ class PeerList:
             source.connection_failed(now, self._rng)
             is_unreachable = not event.reached and source.connect_failures == REPORT_AFTER_FAILURES
             if is_unreachable and source.peer_id not in self._unverified:
-                self.report(source, Fault.UNREACHABLE)
+                self.report(source, Misbehavior.UNREACHABLE)
         self._schedule_connect(now)
         self._remove_if_unused(source)
 
@@ -223,10 +223,10 @@ class PeerList:
         self._schedule_connect(now)
         self._actions.append(ev.DropPeer(source.peer_id, reason, banned))
 
-    def report(self, source: SourcePeer, fault: Fault) -> None:
+    def report(self, source: SourcePeer, fault: Misbehavior) -> None:
         """Report a peer to the trackers, once per kind of fault. In a large swarm, report only corrupt pieces."""
         is_large_swarm = len(self.sources) - len(self._unverified) >= LARGE_SWARM_PEERS
-        if fault not in source.reported and (fault is Fault.BAD_PIECE or not is_large_swarm):
+        if fault not in source.reported and (fault is Misbehavior.BAD_PIECE or not is_large_swarm):
             source.reported.add(fault)
             self._actions.append(ev.ReportPeer(source.peer_id, fault))
 

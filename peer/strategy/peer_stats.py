@@ -12,7 +12,7 @@ from typing import Final
 
 from peer.bitfield import PieceSet
 from peer.strategy.bandwidth import Delivery, Latency, RateMeter
-from peer.strategy.events import Fault
+from peer.strategy.events import Misbehavior
 from peer.strategy.request import Request
 from trimaran.network.backoff import backoff_seconds
 
@@ -61,7 +61,7 @@ class SourcePeer:
     failures: int = 0  # Failed requests since the last verified piece.
     is_rejecting: bool = False  # The peer rejected our token.
     available_at: float = 0.0  # The earliest time for the next request.
-    reported: set[Fault] = field(default_factory=set)  # The faults that were reported to the trackers.
+    reported: set[Misbehavior] = field(default_factory=set)  # The faults that were reported to the trackers.
     received_bytes: int = 0  # Counts only verified pieces.
 
     @property

@@ -20,7 +20,7 @@ from typing import Final, assert_never
 from peer.bitfield import PieceSet, mask_from_indices
 from peer.strategy import events as ev
 from peer.strategy.bandwidth import RateMeter
-from peer.strategy.events import Action, Event, Failure, Fault, WaitReason
+from peer.strategy.events import Action, Event, Misbehavior, RequestFailure, WaitReason
 from peer.strategy.open_requests import OpenRequests
 from peer.strategy.peer_list import PeerList
 from peer.strategy.peer_stats import SourcePeer
@@ -217,7 +217,7 @@ class PieceScheduler:
             case ev.PieceArrived():
                 self.requests.piece_arrived(request, now)
             case ev.PieceCorrupt():
-                self.peers.report(source, Fault.BAD_PIECE)
+                self.peers.report(source, Misbehavior.BAD_PIECE)
                 self._drop_peer(source, now, "it sent a wrong piece", banned=True)
             case ev.PieceFailed():
                 self._on_piece_failed(source, request, event, now)
@@ -277,34 +277,34 @@ class PieceScheduler:
     ) -> None:
         self.requests.end(request, now)
         match event.failure:
-            case Failure.BUSY:
+            case RequestFailure.BUSY:
                 source.record_busy(now, self._rng, event.retry_after_seconds)
-            case Failure.NOTHING_TO_CHOOSE:
+            case RequestFailure.NOTHING_TO_CHOOSE:
                 source.can_choose = False
-            case Failure.PIECE_MISSING:
+            case RequestFailure.PIECE_MISSING:
                 if request.index is not None:
                     self.peers.remove_piece(source, request.index)
                 source.can_choose = False
                 source.request_failed(now, self._rng)
-            case Failure.CHUNKS_MISSING:
+            case RequestFailure.CHUNKS_MISSING:
                 source.has_sent_part = True
                 if request.index is not None:
                     self.peers.remove_piece(source, request.index)
-            case Failure.TRUNCATED:
+            case RequestFailure.TRUNCATED:
                 source.has_sent_part = True
                 source.pipeline_depth_max = 1  # Parallel requests would only wait for the same disk.
-            case Failure.REJECTED:
+            case RequestFailure.REJECTED:
                 # All open requests have the same token, so their rejections count as one.
                 if not source.is_rejecting or source.available_at <= now:
                     source.request_failed(now, self._rng, REJECTED_SECONDS_MIN)
                 source.is_rejecting = True
-            case Failure.STALLED:
+            case RequestFailure.STALLED:
                 self._request_stalled(source, now)
-            case Failure.DISCONNECTED:
+            case RequestFailure.DISCONNECTED:
                 source.request_failed(now, self._rng)
                 if source.failures == REPORT_AFTER_DISCONNECTS:
-                    self.peers.report(source, Fault.UNREACHABLE)
-            case Failure.MALFORMED:
+                    self.peers.report(source, Misbehavior.UNREACHABLE)
+            case RequestFailure.MALFORMED:
                 self._on_malformed_response(source, now)
 
     def _on_malformed_response(self, source: SourcePeer, now: float) -> None:
@@ -315,7 +315,7 @@ class PieceScheduler:
     def _request_stalled(self, source: SourcePeer, now: float) -> None:
         source.request_failed(now, self._rng)
         if source.failures >= REPORT_AFTER_STALLS:
-            self.peers.report(source, Fault.STALLED)
+            self.peers.report(source, Misbehavior.STALLED)
 
     def _drop_peer(self, source: SourcePeer, now: float, reason: str, *, banned: bool = False) -> None:
         for request in list(source.requests.values()):

@@ -5,5 +5,5 @@ restarts them with backoff. The daemon's one `Watchdog` samples them, and also f
 task is *stalled* if it has waited for the same thing in several samples in a row, unless it is *idle*, which means that
 it waits for work. A *job* is a function that a task runs in a thread, nearly always because it uses the disk.
 
-`docs/decisions/supervision.md` gives the reasons for this design.
+`docs/design/daemon.md` gives the reasons for this design.
 """

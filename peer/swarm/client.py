@@ -16,7 +16,7 @@ import aiohttp
 from msgspec import Struct
 
 from peer.strategy.bandwidth import RateLimiter, take_all
-from peer.strategy.events import Failure
+from peer.strategy.events import RequestFailure
 from peer.swarm.connection_errors import describe_connection_failure
 from peer.swarm.dialer import Call, Dialer, Endpoint
 from peer.swarm.keep_alive import KeepAliveConnector
@@ -35,7 +35,7 @@ READ_BYTES_MAX: Final = 64 << 10  # aiohttp enlarges its buffer to twice the siz
 class FetchError(Exception):
     """A request got no response, or an unusable one. `failure` classifies the cause for the scheduler."""
 
-    def __init__(self, failure: Failure, message: str = "", retry_after_seconds: float = 0.0) -> None:
+    def __init__(self, failure: RequestFailure, message: str = "", retry_after_seconds: float = 0.0) -> None:
         super().__init__(message or failure.value)
         self.failure = failure
         self.retry_after_seconds = retry_after_seconds
@@ -53,7 +53,7 @@ class Response(Struct):
     is_truncated: bool = False  # The sender ran out of time, and expects a request for the rest of the piece.
 
 
-class Request(Struct, frozen=True):
+class PeerRequest(Struct, frozen=True):
     """A GET request, or a POST request if there is a `body`.
 
     `buffer` is called with the headers of a 200 response, and returns a buffer of exactly `length` bytes for
@@ -91,34 +91,34 @@ class PeerClient:
         self._connector.abort_connections()
         await self._http.close()
 
-    async def request(self, endpoint: Endpoint, request: Request) -> Response:
+    async def request(self, endpoint: Endpoint, request: PeerRequest) -> Response:
         """Send a request to a peer, and return its response. Raises FetchError.
 
         If the request fails or is cancelled before the whole response has arrived, its connection is closed.
         """
         if self._http.closed:
-            raise FetchError(Failure.DISCONNECTED, "this device is shutting down")
+            raise FetchError(RequestFailure.DISCONNECTED, "this device is shutting down")
         with self._dialer.calling(endpoint, request.token) as call:
             response = await self._exchange(call, request)
         self._dialer.report_response(call)
         response.path = call.route.path if call.route else None
         return response
 
-    async def _exchange(self, call: Call, request: Request) -> Response:
+    async def _exchange(self, call: Call, request: PeerRequest) -> Response:
         # aiohttp's own read timeout would let a peer trickle its headers for hours.
         silence = asyncio.timeout(SILENCE_SECONDS_MAX)
         try:
             async with silence, await self._send(call, request) as received:
                 return await self._receive(received, request, silence)
         except aiohttp.ClientResponseError:
-            error = FetchError(Failure.MALFORMED, "the response is not valid HTTP")
+            error = FetchError(RequestFailure.MALFORMED, "the response is not valid HTTP")
         except TimeoutError:
             self._dialer.report_silence(call, _silent_since(silence))
-            error = FetchError(Failure.STALLED)
+            error = FetchError(RequestFailure.STALLED)
         except OSError as cause:
-            error = FetchError(Failure.DISCONNECTED, describe_connection_failure(cause))
+            error = FetchError(RequestFailure.DISCONNECTED, describe_connection_failure(cause))
         except aiohttp.ClientError:
-            error = FetchError(Failure.DISCONNECTED, "the connection ended")
+            error = FetchError(RequestFailure.DISCONNECTED, "the connection ended")
         except asyncio.CancelledError:
             if self._loop.time() - _silent_since(silence) >= SUSPECT_SECONDS:
                 self._dialer.report_silence(call, _silent_since(silence))
@@ -132,7 +132,7 @@ class PeerClient:
         if call.route is not None:
             self._connector.abort_idle_connections(call.endpoint.peer_id, call.route.path)
 
-    async def _send(self, call: Call, request: Request) -> aiohttp.ClientResponse:
+    async def _send(self, call: Call, request: PeerRequest) -> aiohttp.ClientResponse:
         """Send a request, and wait for the response's headers. Raises aiohttp's errors."""
         return await self._http.request(
             "GET" if request.body is None else "POST",
@@ -145,7 +145,7 @@ class PeerClient:
         )
 
     async def _receive(
-        self, received: aiohttp.ClientResponse, request: Request, silence: asyncio.Timeout
+        self, received: aiohttp.ClientResponse, request: PeerRequest, silence: asyncio.Timeout
     ) -> Response:
         """Read a response's body within the rate limits, and postpone the `silence` timeout after each read."""
         response = _allocate_response(received, request)
@@ -173,16 +173,16 @@ def _silent_since(silence: asyncio.Timeout) -> float:
     return deadline - SILENCE_SECONDS_MAX
 
 
-def _allocate_response(received: aiohttp.ClientResponse, request: Request) -> Response:
+def _allocate_response(received: aiohttp.ClientResponse, request: PeerRequest) -> Response:
     """Check a response's headers, and return it with an unfilled body. Raises FetchError."""
     headers = received.headers
     if "Transfer-Encoding" in headers:
-        raise FetchError(Failure.MALFORMED, "the response does not declare its length")
+        raise FetchError(RequestFailure.MALFORMED, "the response does not declare its length")
     try:
         length = received.content_length or 0
         piece = int(headers["Trimaran-Piece"]) if "Trimaran-Piece" in headers else None
     except ValueError as error:
-        raise FetchError(Failure.MALFORMED, "a header is not a number") from error
+        raise FetchError(RequestFailure.MALFORMED, "a header is not a number") from error
     response = Response(received.status, length, piece, headers.get("Content-Encoding") == "zstd")
     response.is_truncated = "Trimaran-Truncated" in headers
     if response.status == 200:
@@ -191,7 +191,7 @@ def _allocate_response(received: aiohttp.ClientResponse, request: Request) -> Re
         response.body = memoryview(bytearray(length))
     # This also rejects an oversized error body, for which `body` has stayed empty.
     if len(response.body) != length:
-        raise FetchError(Failure.MALFORMED, "the body does not have the requested length")
+        raise FetchError(RequestFailure.MALFORMED, "the body does not have the requested length")
     return response
 
 
@@ -206,5 +206,5 @@ async def _read_some(body: aiohttp.StreamReader, limiters: Sequence[RateLimiter]
     else:
         data = await body.readany()
     if not data:  # A status such as 204 has no body, whatever length it declares.
-        raise FetchError(Failure.MALFORMED, "the body is shorter than its declared length")
+        raise FetchError(RequestFailure.MALFORMED, "the body is shorter than its declared length")
     return data

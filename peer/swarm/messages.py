@@ -18,7 +18,6 @@ from cluster.api.types import PeerId
 from peer.bitfield import PieceSet, from_wire, mask_from_indices, mask_indices, to_wire
 from state_machine import limits
 from trimaran.decoding import DECODE_ERRORS
-from trimaran.releases import SILENT_VERSION
 
 PEX_PEERS_MAX: Final = 64
 INDICES_MAX: Final = 4096
@@ -46,7 +45,7 @@ class Hello(Struct, frozen=True, tag="hello", array_like=True):
     token: Annotated[str, Meta(max_length=2048)]
     addresses: _Addresses
     have: bytes
-    version: Annotated[str, Meta(max_length=64)] = SILENT_VERSION  # The sender's release.
+    version: Annotated[str, Meta(max_length=64)] = ""  # The sender's release.
 
 
 class HaveFrame(Struct, frozen=True, tag="have", array_like=True):

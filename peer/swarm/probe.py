@@ -28,8 +28,8 @@ class ProbeFailedError(OSError):
 async def probe(opened: socket.socket, peer_id: str, token: str, tls: ssl.SSLContext) -> bool:
     """Download test data on a new connection, before its TLS handshake. This takes over `opened`.
 
-    Return False if the peer responds without test data, because it is busy or runs release 1.0. Raises `ProbeFailedError`,
-    or another `OSError` if the handshake fails.
+    Return False if the peer responds without test data, because it is busy. Raises `ProbeFailedError`, or
+    another `OSError` if the handshake fails.
     """
     timeout = aiohttp.ClientTimeout(
         total=SECONDS_MAX, sock_connect=SILENCE_SECONDS_MAX, sock_read=SILENCE_SECONDS_MAX

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
-from peer.strategy.events import Failure
+from peer.strategy.events import RequestFailure
 from peer.swarm.client import FetchError
 
 USER_BYTES_MAX: Final = 256 << 20  # It fits the default memory for pieces, and the longest chunk list.
@@ -30,7 +30,9 @@ class ResponseBudget:
     def reserve(self, user: str, size_bytes: int) -> Iterator[None]:
         """Hold a part of the user's budget inside the block. Raises FetchError if too little is left."""
         if size_bytes > SMALL_RESPONSE_BYTES and self._reserved[user] + size_bytes > USER_BYTES_MAX:
-            raise FetchError(Failure.BUSY, "it is already sending too many large responses", RETRY_SECONDS)
+            raise FetchError(
+                RequestFailure.BUSY, "it is already sending too many large responses", RETRY_SECONDS
+            )
         self._reserved[user] += size_bytes
         try:
             yield

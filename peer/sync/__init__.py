@@ -15,5 +15,5 @@ function whose docstring says "Blocks" runs in a worker thread instead. These pa
     planning            Pure rules: the planner, the next version, moves and divergent versions.
 
 Ignore files belong to the group, and limit only publishing. Exclusions (`Selector`) belong to the device, and apply in both
-directions. Each step looks only at the changed paths; see docs/decisions/large-shares.md.
+directions. Each step looks only at the changed paths; see docs/design/storage.md.
 """

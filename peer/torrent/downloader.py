@@ -41,7 +41,7 @@ REPORT_SECONDS: Final = 0.25
 DHT_AFTER_SECONDS: Final = 10.0
 
 
-class Download(FrozenStruct):
+class TorrentRequest(FrozenStruct):
     """The request. `source` is a magnet link, or the path of a torrent file."""
 
     source: str
@@ -76,7 +76,7 @@ class _Metadata(FrozenStruct):
     file_sizes: dict[str, int]
 
 
-async def download(request: Download, on_progress: OnProgress) -> TorrentResult:
+async def download(request: TorrentRequest, on_progress: OnProgress) -> TorrentResult:
     """Download into a staging folder, and then rename the result into place. Raises `TrimaranError`.
 
     An existing target is verified and never overwritten. After a cancellation, the next call resumes.
@@ -99,7 +99,7 @@ async def download(request: Download, on_progress: OnProgress) -> TorrentResult:
 class _Downloader:
     """Runs one download. Stop the session before moving or deleting staged files, because it may be writing them."""
 
-    _request: Download
+    _request: TorrentRequest
     _session: SessionProcess
     _on_progress: OnProgress
     _dht_start_time: float = math.inf  # Monotonic.
@@ -167,7 +167,7 @@ class _Downloader:
             raise _conflict(target)
 
 
-def _settings(request: Download) -> dict[str, Any]:
+def _settings(request: TorrentRequest) -> dict[str, Any]:
     """Return libtorrent's settings for a download. It cannot exempt single hosts from the proxy. Raises OSError."""
     settings = {
         "listen_interfaces": "0.0.0.0:0,[::]:0",

@@ -63,7 +63,7 @@ class _Problem(Struct, frozen=True):
         return "consent" in self.document
 
 
-class Downloads:
+class DownloadQueues:
     """The download queues of all shares. Use it only on the event loop."""
 
     def __init__(self, store: DocumentStore, host: Host) -> None:

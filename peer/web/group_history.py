@@ -28,7 +28,7 @@ ROWS_MAX: Final = 200
 CONCURRENT_SHARES: Final = 4
 
 
-class Row(Struct, kw_only=True):
+class HistoryRow(Struct, kw_only=True):
     """One change, or one item in the trash."""
 
     name: str  # The share's name.
@@ -46,12 +46,12 @@ class Row(Struct, kw_only=True):
 
 
 class Listing(Struct):
-    rows: list[Row] = []  # Newest first.
+    rows: list[HistoryRow] = []  # Newest first.
     total: int = 0  # Including the rows beyond `ROWS_MAX`.
     warnings: list[str] = []
     has_more_shares: bool = False
 
-    def with_rows(self, rows: list[Row]) -> Listing:
+    def with_rows(self, rows: list[HistoryRow]) -> Listing:
         newest_first = sorted(rows, key=lambda row: row.at)[::-1]
         return Listing(newest_first[:ROWS_MAX], len(rows), self.warnings, self.has_more_shares)
 
@@ -61,14 +61,14 @@ async def list_changes(host: Host, group: str, shares: ShareCount = 20) -> Listi
     heads = await _newest_first(host, group)
     listing = Listing(has_more_shares=len(heads) > shares)
 
-    async def read(name: str) -> list[Row]:
+    async def read(name: str) -> list[HistoryRow]:
         changes = await history.recent_changes(host, group, name, ROWS_MAX)
-        return [Row(name=name, at=change.shared_at, text=change.summary) for change in changes]
+        return [HistoryRow(name=name, at=change.shared_at, text=change.summary) for change in changes]
 
     rows = await _read_each(heads[:shares], read, listing.warnings)
     for share in await restore.list_deleted(host, group):
         rows.append(
-            Row(
+            HistoryRow(
                 name=share.name,
                 at=share.removed_at,
                 text=f"{format_user(share.removed_by)} deleted {share.name}",
@@ -93,16 +93,16 @@ async def list_trash(host: Host, group: str, search: str = "", shares: ShareCoun
     return listing.with_rows([row for row in rows if search.casefold() in row.full_path.casefold()])
 
 
-async def _deleted_in_group(host: Host, group: str, shares: int, listing: Listing) -> list[Row]:
+async def _deleted_in_group(host: Host, group: str, shares: int, listing: Listing) -> list[HistoryRow]:
     """Return the deleted shares, and the deleted paths of some folders. Note in `listing` what is left out."""
     folders = [head for head in await _newest_first(host, group) if head.kind == "folder" and head.parent_id]
     listing.has_more_shares = len(folders) > shares
 
-    async def read(name: str) -> list[Row]:
+    async def read(name: str) -> list[HistoryRow]:
         deleted = await history.deleted_files(host, f"{group}/{name}")
         listing.warnings += [f"{name}: {warning}" for warning in deleted.warnings]
         return [
-            Row(
+            HistoryRow(
                 name=name,
                 path=file.path,
                 at=file.removed_at,
@@ -113,7 +113,7 @@ async def _deleted_in_group(host: Host, group: str, shares: int, listing: Listin
         ]
 
     return await _read_each(folders[:shares], read, listing.warnings) + [
-        Row(
+        HistoryRow(
             name=share.name,
             at=share.removed_at,
             text=_deleted_by(share.removed_by),
@@ -128,13 +128,13 @@ def _deleted_by(user: str) -> str:
     return f"Deleted by {format_user(user)}" if user else "Deleted"
 
 
-def _only_on_this_device(trashed: list[TrashRow], deleted: set[str]) -> list[Row]:
+def _only_on_this_device(trashed: list[TrashRow], deleted: set[str]) -> list[HistoryRow]:
     """Return the trash entries that neither the `deleted` paths nor the versions of an existing file stand for. Blocks."""
     rows = {}
     for stored in trashed:
         entry = versions.trash_entry(stored)
         exists = os.path.lexists(entry.path)
-        row = Row(
+        row = HistoryRow(
             name=stored.name,
             path=path_in_share(stored.path),
             at=entry.trashed_at,
@@ -161,12 +161,12 @@ async def _newest_first(host: Host, group: str) -> list[t.FileView]:
 
 
 async def _read_each(
-    heads: Sequence[t.FileView], read: Callable[[str], Awaitable[list[Row]]], warnings: list[str]
-) -> list[Row]:
+    heads: Sequence[t.FileView], read: Callable[[str], Awaitable[list[HistoryRow]]], warnings: list[str]
+) -> list[HistoryRow]:
     """Read the rows of several shares by name. A share that fails only adds to `warnings`."""
     slots = asyncio.Semaphore(CONCURRENT_SHARES)
 
-    async def try_to_read(name: str) -> list[Row]:
+    async def try_to_read(name: str) -> list[HistoryRow]:
         try:
             async with slots:
                 return await read(name)

@@ -2,7 +2,7 @@
 
 Each start needs a new origin. While the server is stopped, any local user can bind its port, and leave a
 service worker or a cached script in the browser, which would intercept the next login code at that origin.
-See docs/decisions/web-ui.md.
+See docs/design/daemon.md.
 
 Browsers resolve names below `.localhost` without DNS (RFC 6761, 6.3). The server must hold its port from
 before the name is revealed until the codes and tokens are gone.
@@ -11,6 +11,7 @@ before the name is revealed until the codes and tokens are gone.
 from __future__ import annotations
 
 import errno
+import logging
 import secrets
 import socket
 from collections.abc import AsyncIterator, Iterable
@@ -19,11 +20,15 @@ from typing import Final
 
 from aiohttp import web
 
-from peer.web.connections import LimitedSite
 from trimaran.errors import ConflictError
-from trimaran.network.server_log import server_log
+from trimaran.network.http_server import LimitedServer, Slots
 from trimaran.system import desktop
 
+log = logging.getLogger("trimaran.peer.web")
+
+# Any local user can connect, and could otherwise use up the file descriptors. A browser opens six connections per host.
+CONNECTIONS_MAX: Final = 96
+_PENDING_MAX: Final = 32
 _EPHEMERAL_ATTEMPTS: Final = 10  # The port that the OS picks for IPv4 may be in use for IPv6.
 
 
@@ -40,18 +45,25 @@ async def serving(
     app: web.Application, preferred_ports: Iterable[int] = (), *, shutdown_seconds: float
 ) -> AsyncIterator[int]:
     """Serve `app` inside the block, and yield its port. At the end, running requests get `shutdown_seconds` to finish."""
-    logger = server_log("trimaran.peer.web")
-    runner = web.AppRunner(
-        app, logger=logger, access_log=None, auto_decompress=False, shutdown_timeout=shutdown_seconds
-    )
+    runner = web.AppRunner(app)
     await runner.setup()
+    assert runner.server is not None
+    server = LimitedServer(
+        runner.server.request_handler,
+        Slots(_PENDING_MAX, CONNECTIONS_MAX, CONNECTIONS_MAX),
+        log,
+        allows_pipelining=True,
+        request_factory=runner.server.request_factory,
+    )
     try:
-        yield await _listen(runner, preferred_ports)
+        yield _listen(server, preferred_ports)
     finally:
+        await server.stop_listening()
+        await server.close_connections(shutdown_seconds)
         await runner.cleanup()
 
 
-async def _listen(runner: web.AppRunner, preferred_ports: Iterable[int]) -> int:
+def _listen(server: LimitedServer, preferred_ports: Iterable[int]) -> int:
     """Listen on the first free preferred port, or else on an ephemeral port, and return the port.
 
     Raises ConflictError if no port is free.
@@ -65,7 +77,7 @@ async def _listen(runner: web.AppRunner, preferred_ports: Iterable[int]) -> int:
                 raise
             continue
         for listener in listeners:
-            await LimitedSite(runner, listener).start()
+            server.accept_from(listener)
         return int(listeners[0].getsockname()[1])
     raise ConflictError(
         "No free port is available for the web UI.",

@@ -36,7 +36,7 @@ from peer.web.access import WebUiAuth
 from peer.web.actions import Actions
 from peer.web.clusters import ClusterDocuments
 from peer.web.documents import DocumentStore
-from peer.web.downloads import Downloads
+from peer.web.downloads import DownloadQueues
 from peer.web.groups import GroupDocuments
 from peer.web.origin import new_hostname, serving
 from peer.web.previews import Previews
@@ -71,7 +71,7 @@ class WebUiServer:
         other_clusters = ClusterDocuments(self._store, host)
         self._previews = Previews(host, self._access.is_valid)
         self._actions = Actions(
-            Downloads(self._store, host), host, other_clusters, self._previews, self._access
+            DownloadQueues(self._store, host), host, other_clusters, self._previews, self._access
         )
         # Each reader keeps some documents current until it is cancelled.
         self._readers: dict[str, AsyncCallback] = {

@@ -17,7 +17,7 @@ import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable
 from importlib import resources
-from typing import Any, Final
+from typing import Any, Final, cast
 from urllib.parse import urlsplit
 
 import msgspec
@@ -25,9 +25,9 @@ import orjson
 from aiohttp import web
 
 from peer.web import pdf_frame
-from peer.web.connections import CONNECTIONS, Connections
 from trimaran.errors import ErrorDocument, Exit, TrimaranError
 from trimaran.hints import command_line
+from trimaran.network.http_server import HttpConnection
 from trimaran.system.sockets import is_same_user
 
 BODY_BYTES_MAX: Final = 64 << 10
@@ -67,14 +67,16 @@ def create_app(index_file: str, hostname: str, is_valid: Callable[[str], bool]) 
     `hostname` is the result of `new_hostname`. The caller adds its own routes. Routes below `/api/` require a
     bearer token that `is_valid` accepts.
     """
-    connections, user_check_lock = Connections(), asyncio.Lock()
+    user_check_lock = asyncio.Lock()
 
     async def check(request: web.Request) -> web.Response | None:
         # The lock keeps another user's requests from occupying all worker threads.
         async with user_check_lock:
             if not await _is_from_same_user(request):
                 return reject(403, "other-user", "Only the OS user who runs Trimaran can use the web UI.")
-        connections.mark(request.protocol, "logged-in" if is_valid(bearer_token(request)) else "same-user")
+        # With an owner of their own, the connections of a tab are not evicted by those without a token.
+        connection = cast(HttpConnection, request.protocol)
+        connection.server.mark_authenticated(connection, "tab" if is_valid(bearer_token(request)) else "user")
         return _check_request(request, hostname, is_valid)
 
     @web.middleware
@@ -106,7 +108,6 @@ def create_app(index_file: str, hostname: str, is_valid: Callable[[str], bool]) 
         )
 
     app = web.Application(middlewares=[guard], client_max_size=BODY_BYTES_MAX)
-    app[CONNECTIONS] = connections
     app.router.add_get("/{file:[a-z._]{0,64}}", send_file)
     app.router.add_get("/{directory:preact}/{file:[a-z.]{1,64}}", send_file)
     app.router.add_get(pdf_frame.ROUTE, pdf_frame.send_file)

@@ -33,7 +33,7 @@ ExpectedVersionId = Annotated[
     Number | None, Meta(description="The current version, for an automatic removal")
 ]
 RemovedFileId = Annotated[Number | None, Meta(description="Chooses among removed files with the same name")]
-# A device of release 1.0 or 1.1 may list every version of a history, including those of access keys.
+# A request may list every version of a history, including those of access keys.
 RedundantStamps = Annotated[
     tuple[Stamp, ...], Meta(max_length=limits.HISTORY_PER_FILE_MAX + limits.KEY_HISTORY_PER_FILE_MAX)
 ]
@@ -87,7 +87,7 @@ class PublishVersion(Command, Operation[FileResponse], tag="version.publish"):
     is_restore: bool = False
 
     def __post_init__(self) -> None:
-        # Trackers of release 1.0 and 1.1 cannot decode a longer list. An omitted version is only pruned later.
+        # The format of the log has no longer list. An omitted version is only pruned later.
         force_setattr(self, "redundant_stamps", self.redundant_stamps[: limits.REDUNDANT_STAMPS_MAX])
 
 

@@ -2,7 +2,7 @@
 
 An invite's *grant* says what redeeming the invite allows.
 
-See docs/decisions/invites-and-devices.md. An access key is a reusable invite, whose hash is that of the public key
+See docs/design/access.md. An access key is a reusable invite, whose hash is that of the public key
 derived from its secret. Log entries and snapshots contain these types, so new fields must be appended with a
 default.
 """

@@ -18,7 +18,7 @@ from aiohttp import web
 
 from cluster.api.logins import Login, hash_access_key
 from cluster.client.idempotency import new_idempotency_key
-from cluster.http.server import make_runner
+from cluster.http.server import CLOSE_SECONDS, TrackerServer
 from cluster.node.join import NodeAuthority
 from cluster.service.service import Service
 from cluster.service.settings import ServiceSettings
@@ -236,7 +236,8 @@ async def start_node(
     await service.start()
     # An ephemeral port could be taken by another test's connection while `unreachable` has closed it.
     (port,) = free_ports(1)
-    node = Node(consensus, machine, service, make_runner(service), port)
+    runner = web.ServerRunner(TrackerServer(service), shutdown_timeout=CLOSE_SECONDS)
+    node = Node(consensus, machine, service, runner, port)
     await node.runner.setup()
     _abort_late_connections(node.runner)
     await node.listen()
@@ -269,6 +270,8 @@ QUICK: dict[str, Any] = {
 
 async def stop_node(node: Node) -> None:
     await node.service.stop()
+    if isinstance(node.runner.server, TrackerServer):
+        await node.runner.server.stop_listening()
     await node.runner.cleanup()
     await node.consensus.stop()
 

@@ -16,8 +16,8 @@ from cluster.consensus import (
     ConsensusStatus,
     MembershipError,
     NodeInfo,
-    NodeStatus,
     ProposalOutcome,
+    RaftNodeStatus,
     Rejected,
     RejectionReason,
     ReplicatedStateMachine,
@@ -183,7 +183,7 @@ class MemoryConsensus:
             applied=self.applied,
             disk_full=cluster.disk_full,
             nodes=[
-                NodeStatus(
+                RaftNodeStatus(
                     NodeInfo(node_id, f"{node_id}:7100", f"https://{node_id}:7000", ""),
                     self._role(node_id),
                     not node.cut_off,

@@ -1,7 +1,7 @@
 """A synthetic next release, which does everything that the compatibility rules allow a later release to do.
 
 It renames a file in each kind of directory, in two migration steps that kill the process the first time that they
-begin and end. It adds a setting, a frame, an RPC message, and fields to frames, requests and results. A folder that
+begin and end. It adds a frame, and fields to frames, requests and responses. A folder that
 has the file `LATER_FORMAT_FILE` gets a manifest of a new format.
 """
 
@@ -82,21 +82,6 @@ def install_next_release(folder: Path, kills: Path) -> Installation:
 
 
 _ADDITIONS: Final = [
-    Patch(
-        "trimaran/settings.py",
-        '    "compress": Setting(',
-        '    "colour": Setting(str, "", ""),\n    "compress": Setting(',
-    ),
-    Patch(
-        "trimaran/reports/devices.py", "    signed_in: bool ", "    colour: str = 'red'\n    signed_in: bool "
-    ),
-    Patch(
-        "peer/daemon/control_server.py",
-        "            send(Accepted())\n",
-        "            send(Accepted())\n"
-        "            send(msgspec.defstruct('Colour', [], tag='colour')())\n"
-        "            send(Event('on_colour', 'red'))\n",
-    ),
     Patch("peer/swarm/messages.py", "\n\nclass HaveFrame(", "    colour: str = 'red'\n\n\nclass HaveFrame("),
     Patch("peer/swarm/messages.py", "\n\nclass NextBody(", "    colour: str = 'red'\n\n\nclass NextBody("),
     Patch("peer/swarm/messages.py", "\n\nclass PagesBody(", "    colour: str = 'red'\n\n\nclass PagesBody("),

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import io
 import shutil
 import subprocess
+import tarfile
 from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
@@ -11,9 +13,13 @@ from typing import Final, NamedTuple
 
 from testkit.processes import ROOT
 from testkit.wheel import install_wheel
+from trimaran.releases import is_outdated
 
-# The commit of each release that this checkout must be compatible with.
+# The commit of each release whose stored data this checkout must open.
 RELEASED_COMMITS: Final = {"1.0.0": "a688ca82", "1.1.0": "21c97ca4", "1.2.0": "e7bbba55"}
+# Those that may still connect, and those that are refused.
+SUPPORTED_RELEASES: Final = [release for release in RELEASED_COMMITS if not is_outdated(release)]
+OUTDATED_RELEASES: Final = [release for release in RELEASED_COMMITS if is_outdated(release)]
 _PACKAGES: Final = ("cluster", "peer", "state_machine", "trimaran", "trimaran_cli")
 _PROJECT_FILES: Final = ("pyproject.toml", "README.md", "LICENSE")
 
@@ -51,6 +57,12 @@ def read_released(release: str, *paths: str) -> bytes:
             f"`git fetch --unshallow`. Git says: {archived.stderr.decode().strip()}"
         )
     return archived.stdout
+
+
+def released_files(release: str, *paths: str) -> dict[str, bytes]:
+    """Return the content of each file at or below some paths of a release."""
+    with tarfile.open(fileobj=io.BytesIO(read_released(release, *paths))) as archive:
+        return {entry.name: file.read() for entry in archive if (file := archive.extractfile(entry))}
 
 
 def install_release(release: str, folder: Path) -> Installation:

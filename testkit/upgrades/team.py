@@ -89,6 +89,16 @@ class Member:
         (folder,) = self.answer("sync", "list")
         return dict(folder)
 
+    def assert_is_refused(self, cause: str, remedy: str) -> None:
+        """Assert that commands fail with a cause and a remedy, that the status has the cause, and that nothing syncs."""
+        wait_for(
+            "the refusal", lambda: str([self.answer("status"), self.folder()]), lambda shown: cause in shown
+        )
+        for words in (("member", "list", "crew"), ("key", "list", "crew")):
+            done = self.run(*words)
+            assert done.returncode != 0 and cause in done.stderr and remedy in done.stderr, (words, done)
+        wait_for("the folder's state", self.folder, lambda folder: folder["sync_state"] == "offline")
+
     def wait_for_file(self, name: str, text: str) -> None:
         def observe() -> object:
             path = self.work / name
@@ -258,13 +268,10 @@ class Team:
         earlier = {member.installation for member in self.members} - {upgraded.installation}
         if not earlier:
             return
-        minor_release = earlier.pop().version.rpartition(".")[
-            0
-        ]  # Release 1.0 does not send its whole version.
-        line = f"runs Trimaran {minor_release}"
+        line = f"runs Trimaran {earlier.pop().version}"
 
         def has_connected() -> bool:
-            # From 1.1 on, the log also has the connections from before the upgrade.
+            # The log also has the connections from before the upgrade.
             if line in (upgraded.home / DAEMON_LOG).read_text().rpartition("the daemon of Trimaran")[2]:
                 return True
             self.exchange_files()

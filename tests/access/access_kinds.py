@@ -20,7 +20,6 @@ from cluster.api.logins import hash_access_key
 from cluster.client.client import TrackerClient
 from cluster.client.errors import ApiProblem
 from peer.swarm.messages import ListsBody, PagesBody, VerifyBody
-from peer.tracker.relay_client import ticket_greeting
 from state_machine import commands as c
 from state_machine.commands import PublishVersion
 from state_machine.schema.invites import AccountGrant, GroupGrant, KeyGrant
@@ -30,6 +29,7 @@ from testkit.peers.processes import PASSWORD
 from testkit.peers.web_ui import with_loopback_ip
 from trimaran.errors import TrimaranError
 from trimaran.network.addresses import host_and_port
+from trimaran.network.dialing import client_hello
 
 # Returns whether the access works now, or None if the response is "try again later".
 Probe = Callable[[], Awaitable[bool | None]]
@@ -215,7 +215,7 @@ async def relay_connection(world: World) -> Probe:
     caller.write(sent.read())
     ticket = await anext(message.ticket async for message in messages if message.ticket)
     _, called = await asyncio.open_connection(*host_and_port(world.url))
-    called.write(ticket_greeting(ticket))
+    called.write(client_hello(ticket))
     for end in (caller, called):
         world.stack.callback(end.close)
 

@@ -117,7 +117,7 @@ async def test_an_action_revokes_exactly_what_the_matrix_says(
 
 
 def test_the_documentation_includes_the_matrix() -> None:
-    page = (Path(__file__).parents[2] / "docs/concepts/permissions.md").read_text(encoding="utf-8")
+    page = (Path(__file__).parents[2] / "docs/reference/permissions.md").read_text(encoding="utf-8")
     assert f"\n\n{markdown()}\n\n" in page, "paste the output of: python tests/access/access_table.py"
     assert KINDS.keys() == TABLE.keys()
     assert {cause for row in TABLE.values() for cause in row.ends + row.pauses} == {*ACTIONS, *STATES[1:]}

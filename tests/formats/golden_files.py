@@ -27,10 +27,13 @@ from contextlib import closing
 from pathlib import Path
 
 from peer.compression import decompress
+from trimaran.releases import is_outdated
 
 GOLDEN_DIRECTORY = Path(__file__).with_name("golden")
 # The golden files of each release. Nothing writes to them, so regeneration cannot hide an incompatible change.
 RELEASED_DIRECTORIES = sorted(Path(__file__).with_name("released").iterdir())
+# The releases that may still connect. Only their directories have the protocols.
+SUPPORTED_DIRECTORIES = [directory for directory in RELEASED_DIRECTORIES if not is_outdated(directory.name)]
 
 _HEADER = re.compile(r"^-- (.+) \((\w+)\) --\n", re.MULTILINE)
 _BYTES_PER_LINE = 32

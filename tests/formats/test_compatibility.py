@@ -15,18 +15,14 @@ RENAMED: dict[str, str] = {
     # `Withdrawal` is a subclass of `Done`.
     "client.rm result: Done": "client.rm result: Withdrawal",
     "client.purge result: Done": "client.purge result: Withdrawal",
-}
-# Limits of requests that trackers have raised, and that this release's clients still keep to. The comparison does not
-# accept that by itself, because a longer list in the log or in a frame would be rejected by an earlier release.
-RAISED_IN_REQUESTS: dict[str, str] = {
-    f"redundant_stamps: [int(ge=0, le={2**63 - 1}), ...](max_length=1000)": (
-        f"redundant_stamps: [int(ge=0, le={2**63 - 1}), ...](max_length=3000)"
-    )
+    # Only the devices and daemons of release 1.0 omitted their version.
+    "version: str(max_length=64) = '1.0'": "version: str(max_length=64) = ''",
+    "version: str = '1.0'": "version: str = ''",
 }
 # Records that have lost fields, each with the record that reads those fields from stored data.
 MIGRATED: dict[str, str] = {
-    "WorkingCopy (map)": "holds._StoredCopy (map)",
-    "HeldChange (array)": "holds._StoredChange (array)",
+    "WorkingCopy (map)": "migrations._StoredCopy (map)",
+    "HeldChange (array)": "migrations._StoredChange (array)",
 }
 # Content is identified by hashes, so these samples may not even grow.
 IMMUTABLE = (
@@ -93,8 +89,7 @@ def test_the_types_only_add_to_those_of_a_release(release: Path) -> None:
     problems = []
     for file in sorted(release.glob("*_types.txt")):
         released = file.read_text(encoding="utf-8")
-        replacements = RENAMED | RAISED_IN_REQUESTS if file.name == "http_types.txt" else RENAMED
-        for old_text, new_text in replacements.items():
+        for old_text, new_text in RENAMED.items():
             released = released.replace(old_text, new_text)
         current = (GOLDEN_DIRECTORY / file.name).read_text(encoding="utf-8")
         problems += [f"{file.name}: {problem}" for problem in incompatible_changes(released, current)]

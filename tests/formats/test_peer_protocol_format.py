@@ -24,7 +24,7 @@ ADDRESSES = ["https://ana.example:1"]
 PIECES = 20
 FEW_PIECES, MANY_PIECES = 0b1001, 0b1011_1111_1111
 FRAMES: dict[str, m.Frame] = {
-    "hello": m.Hello(peer_id=PEER_ID, token="example", addresses=ADDRESSES, have=b"\x80"),
+    "hello": m.Hello(peer_id=PEER_ID, token="example", addresses=ADDRESSES, have=b"\x80", version="1.0"),
     "have as indices": m.have_frame(FEW_PIECES, PIECES),
     "have as a bitmap": m.have_frame(MANY_PIECES, PIECES),
     "pex": m.PexFrame(peers=[m.PexPeer(peer_id=PEER_ID, addresses=ADDRESSES, complete=True)]),
@@ -84,8 +84,8 @@ def test_peer_messages_are_written_as_before(tmp_path: Path) -> None:
     assert_matches_golden("peer_protocol.txt", archive_bytes(samples))
 
 
-def test_the_golden_peer_messages_are_decoded(golden: Path) -> None:
-    samples = extract_bytes(golden / "peer_protocol.txt")
+def test_the_golden_peer_messages_are_decoded(golden_protocols: Path) -> None:
+    samples = extract_bytes(golden_protocols / "peer_protocol.txt")
     path = m.SWARM_PATH.fullmatch(samples["path"].decode())
     assert path is not None and path.groups() == (MANIFEST_ID, "pieces", "7")
 
@@ -93,7 +93,7 @@ def test_the_golden_peer_messages_are_decoded(golden: Path) -> None:
     assert m.have_mask(m.decode(samples["have as indices"]), PIECES) == FEW_PIECES
     assert m.have_mask(m.decode(samples["have as a bitmap"]), PIECES) == MANY_PIECES
     for name, body in REQUESTS.items():
-        if name.startswith("verify") and golden.name in ("1.0.0", "1.1.0", "1.2.0"):
+        if name.startswith("verify") and golden_protocols.name == "1.2.0":
             continue
         assert msgspec.msgpack.decode(samples[name], type=type(body)) == body
 

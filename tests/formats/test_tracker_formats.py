@@ -274,8 +274,8 @@ def test_raft_messages_are_written_as_before() -> None:
     assert_matches_golden("raft_protocol.txt", archive_bytes({"stream": stream}))
 
 
-def test_the_golden_raft_messages_are_decoded(golden: Path) -> None:
-    stream = extract_bytes(golden / "raft_protocol.txt")["stream"]
+def test_the_golden_raft_messages_are_decoded(golden_protocols: Path) -> None:
+    stream = extract_bytes(golden_protocols / "raft_protocol.txt")["stream"]
     greeting, message = transport.FrameReader(transport.FRAME_BYTES_MAX).feed(stream)
     assert transport.decode_greeting(greeting) == RAFT_GREETING
     assert transport.decode_message(message) == RAFT_MESSAGE

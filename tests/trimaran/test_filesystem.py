@@ -387,7 +387,7 @@ def test_seeks_and_reads_agree_with_a_local_file(fs: Any, steps: list[tuple[int,
 
 
 def test_zipfile_reads_an_archive(fs: Any, ana: Person, tmp_path: Path) -> None:
-    share(ana, Path(shutil.make_archive(str(tmp_path / "code"), "zip", ROOT / "docs/concepts")))
+    share(ana, Path(shutil.make_archive(str(tmp_path / "code"), "zip", ROOT / "docs/design")))
     with zipfile.ZipFile(fs.open("crew/code.zip")) as theirs, zipfile.ZipFile(tmp_path / "code.zip") as ours:
         assert [theirs.read(name) for name in theirs.namelist()] == list(map(ours.read, ours.namelist()))
         with fsspec.open("zip://raft.md::trimaran://crew/code.zip") as file:

@@ -15,6 +15,7 @@ from cluster.client.client import TrackerClient
 from cluster.client.errors import Unavailable
 from cluster.client.faults import Reader, diagnose_cluster, summarize_cluster
 from cluster.client.survey import ClusterStatus, fetch_status
+from trimaran import __version__
 from trimaran.reports import Fault
 from trimaran_cli.commands.operating.cluster_status import print_status
 from trimaran_cli.output import Output
@@ -31,7 +32,7 @@ class Nodes:
         self.claims_quorum = False  # Whether a node reports a quorum even if most nodes are down.
         self.passes_barrier = False
         self.are_in_homes = False
-        self.own_addresses: list[str] = []
+        self.versions: dict[str, str] = {}
 
     find_node = TrackerClient.find_node
 
@@ -69,8 +70,7 @@ class Nodes:
             ready=not reason,
             reason=reason,
             nodes=views,
-            version="1.2",
-            addresses=self.own_addresses,
+            version=self.versions.get(node_id, __version__),
             state_digest=self.digests.get(node_id, 5),
             state_digest_at_ms=1000,
         )
@@ -103,13 +103,17 @@ async def test_each_node_reports_its_version_and_readiness(capsys: pytest.Captur
         "  n3: no connection.",
     ]
     rows = [line.split(maxsplit=6) for line in lines[-9:-6]]
-    assert rows[0][2:] == ["leader", "1.2", "7", "0", "ready"]
-    assert rows[1][2:] == ["follower", "1.2", "7", "0", "NOT READY"]
+    assert rows[0][2:] == ["leader", __version__, "7", "0", "ready"]
+    assert rows[1][2:] == ["follower", __version__, "7", "0", "NOT READY"]
     assert rows[2][2:] == ["unknown", "-", "-", "-", "UNREACHABLE"]
 
     result = msgspec.to_builtins(status)["nodes"]
     assert (result[1]["role"], result[1]["reachable"], result[1]["applied"]) == ("follower", True, 7)
-    assert (result[1]["ready"], result[1]["reason"], result[1]["version"]) == (False, "disk full", "1.2")
+    assert (result[1]["ready"], result[1]["reason"], result[1]["version"]) == (
+        False,
+        "disk full",
+        __version__,
+    )
     assert result[2] == {
         "id": "n3",
         "address": "http://n3",
@@ -249,11 +253,12 @@ async def test_no_removal_is_advised_without_a_quorum() -> None:
     assert "cluster remove" not in " ".join(problem.text for problem in problems)
 
 
-async def test_a_laptop_with_an_earlier_release_is_not_called_a_server() -> None:
-    nodes = Nodes(1, n1="disk full")
-    nodes.own_addresses = ["http://n1"]
+async def test_a_tracker_before_the_oldest_release_is_named() -> None:
+    nodes = Nodes(3)
+    nodes.versions["n3"] = "1.1.0"
     [problem] = (await nodes.shown()).problems
-    assert "a member's device" in problem.cause and "administrator" not in problem.remedy
+    assert (problem.code, problem.trackers, problem.stops_sync) == ("tracker-outdated", ["n3"], False)
+    assert "Upgrade Trimaran" in problem.remedy and "1.1.0" in problem.text
 
 
 def test_troubleshooting_explains_every_code() -> None:

@@ -16,11 +16,11 @@ from testkit.files import random_file, write
 from testkit.network.ports import free_base_port
 from testkit.processes import kill_daemon
 from testkit.upgrades.guide import Operator
-from testkit.upgrades.releases import RELEASED_COMMITS, Installation
+from testkit.upgrades.releases import SUPPORTED_RELEASES, Installation
 from testkit.upgrades.team import WAIT_SECONDS_MAX, Member, Server, Team, running_team, wait_for
 
 pytestmark = pytest.mark.timeout(1200)
-LATEST_RELEASE = list(RELEASED_COMMITS)[-1]
+LATEST_RELEASE = SUPPORTED_RELEASES[-1]
 EXIT_NOT_LOGGED_IN = 4
 
 
@@ -66,6 +66,12 @@ def upgrade_trackers(team: Team, trackers: Sequence[Server | Member], installati
     wait_for_trackers(team, len(trackers), CLUSTER_VERSION_MAX)
 
 
+def prepare(team: Team, operator: Operator) -> None:
+    operator.follow("Save a snapshot", 0 if team.servers else 1)
+    if not team.servers:
+        operator.follow("Save a snapshot", 2)
+
+
 def go_back(team: Team, operator: Operator, revoke: Sequence[str] = ()) -> None:
     if team.servers:
         operator.follow("Go back on servers", revoke=revoke)
@@ -82,11 +88,11 @@ def cached_content(member: Member, reference: str) -> bytes:
 @pytest.mark.ci_cases(f"{LATEST_RELEASE}-one laptop")
 @pytest.mark.parametrize("layout", ["one laptop", "three laptops", "servers"])
 def test_a_team_goes_back_works_and_upgrades_again(
-    tmp_path: Path, released: Installation, current: Installation, layout: str
+    tmp_path: Path, supported: Installation, current: Installation, layout: str
 ) -> None:
     with (
-        running_team(tmp_path, released, has_servers=layout == "servers") as team,
-        devices(tmp_path, released, "cleo") as (cleo,),
+        running_team(tmp_path, supported, has_servers=layout == "servers") as team,
+        devices(tmp_path, supported, "cleo") as (cleo,),
     ):
         other_laptops = []
         if layout == "three laptops":
@@ -97,8 +103,8 @@ def test_a_team_goes_back_works_and_upgrades_again(
         trackers = team.servers or [team.ana, *other_laptops]
         earlier_cluster_version = wait_for_trackers(team, len(trackers))["cluster_version"]
         assert earlier_cluster_version <= CLUSTER_VERSION_MAX
-        operator = Operator(tmp_path / "operator", trackers, released)
-        operator.follow("Save a snapshot", 0 if team.servers else 1)
+        operator = Operator(tmp_path / "operator", trackers, supported)
+        prepare(team, operator)
 
         upgrade_trackers(team, trackers, current)
         team.robot.upgrade(current)  # This device stays on the new release.
@@ -128,10 +134,10 @@ def test_a_team_goes_back_works_and_upgrades_again(
 @pytest.mark.long
 @pytest.mark.parametrize("has_servers", [True, False], ids=["servers", "laptop"])
 def test_going_back_loses_what_the_guide_says(
-    tmp_path: Path, released: Installation, current: Installation, has_servers: bool
+    tmp_path: Path, supported: Installation, current: Installation, has_servers: bool
 ) -> None:
     with (
-        running_team(tmp_path, released, has_servers=has_servers) as team,
+        running_team(tmp_path, supported, has_servers=has_servers) as team,
         devices(tmp_path, current, "cleo", "dan", "eve", "job") as (cleo, dan, eve, job),
     ):
         ana, ben, robot = team.members
@@ -144,8 +150,8 @@ def test_going_back_loses_what_the_guide_says(
         unused_invite = ana.answer("invite", "create", "crew")["link"]
         (ana.directory / "deleted").write_text("deleted")
         ana.answer("share", "deleted", "--group", "crew")
-        operator = Operator(tmp_path / "operator", trackers, released)
-        operator.follow("Save a snapshot", 0 if has_servers else 1)
+        operator = Operator(tmp_path / "operator", trackers, supported)
+        prepare(team, operator)
         upgrade_trackers(team, trackers, current)
         for member in team.members:
             if member not in trackers:
@@ -193,7 +199,6 @@ def test_going_back_loses_what_the_guide_says(
         assert ana.answer("log", "crew/model.bin")[-1]["version"] > 1_000_000
         assert cached_content(robot, "crew/model.bin") == second_model
 
-        # Release 1.0 does not list the link any more, and later ones list it without a URL.
         links = wait_for(
             "the end of the link",
             lambda: ana.answer("link", "list"),

@@ -17,8 +17,10 @@ from testkit.upgrades.next_release import (
     NEXT_VERSION,
     install_next_release,
 )
-from testkit.upgrades.releases import Installation
+from testkit.upgrades.releases import Installation, Patch, install_checkout
 from testkit.upgrades.team import Member, environment_for, running_team, wait_for
+from trimaran import __version__
+from trimaran.releases import OLDEST_RELEASE
 
 pytestmark = pytest.mark.timeout(1200)
 
@@ -109,13 +111,6 @@ def test_a_mixed_team_tolerates_additions_and_waits_at_a_later_manifest(
         team.check_data()
         assert NEXT_VERSION in {peer["version"] for peer in ben.answer("status")["peers"]}
 
-        # This release's library uses the daemon, although it knows neither the home's format nor all its settings.
-        ana.answer("config", "colour", "red")
-        program = (
-            "import trimaran; client = trimaran.connect(); print(client.status().pid, client.ls()[0].group)"
-        )
-        assert ana.python(program, library=current) == f"{ana.answer('status')['pid']} crew"
-
         files = read(ben.work)
         (ana.work / LATER_FORMAT_FILE).write_text("later")
         for member in (ben, robot):
@@ -146,3 +141,16 @@ def test_a_mixed_team_tolerates_additions_and_waits_at_a_later_manifest(
         ben.wait_for_file(LATER_FORMAT_FILE, "later")
         ana.wait_for_file("reply.txt", "waiting")
         assert not (robot.work / "reply.txt").exists()
+
+
+def test_this_release_says_so_when_later_trackers_refuse_it(tmp_path: Path, current: Installation) -> None:
+    patches = [
+        Patch("trimaran/version.py", f'"{__version__}"', f'"{NEXT_VERSION}"'),
+        Patch("trimaran/releases.py", f'= "{OLDEST_RELEASE}"', f'= "{NEXT_VERSION}"'),
+    ]
+    (tmp_path / "strict").mkdir()
+    strict = install_checkout(tmp_path / "strict", patches)
+    with running_team(tmp_path, current, has_servers=False) as team:
+        team.ana.upgrade(strict)
+        team.ben.assert_is_refused(f"the trackers need {NEXT_VERSION}", "Upgrade Trimaran on this device")
+        assert [problem["code"] for problem in team.ben.answer("status")["problems"]] == ["upgrade-needed"]

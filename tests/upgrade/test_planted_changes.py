@@ -36,12 +36,12 @@ CHANGES = {
 
 @pytest.mark.parametrize("change", CHANGES)
 def test_an_incompatible_change_is_found(
-    tmp_path: Path, tmp_path_factory: pytest.TempPathFactory, released: Installation, change: str
+    tmp_path: Path, tmp_path_factory: pytest.TempPathFactory, supported: Installation, change: str
 ) -> None:
     patch, failure = CHANGES[change]
     incompatible = install_checkout(tmp_path_factory.mktemp("planted"), [patch])
     with (
-        running_team(tmp_path, released, has_servers=False) as team,
+        running_team(tmp_path, supported, has_servers=False) as team,
         pytest.raises(AssertionError, match=failure),
     ):
         upgrade_team(team, incompatible, trackers_first=False)

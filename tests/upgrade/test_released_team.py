@@ -1,9 +1,7 @@
-"""A team that runs a real earlier release upgrades to this checkout, one process at a time."""
+"""A team that runs a real release that is still supported upgrades to this checkout, one process at a time."""
 
 from __future__ import annotations
 
-import io
-import tarfile
 from pathlib import Path
 
 import pytest
@@ -12,12 +10,17 @@ from state_machine.cluster_version import CLUSTER_VERSION_MAX
 from testkit.files import read, write
 from testkit.network.ports import free_base_port
 from testkit.processes import ROOT, kill_daemon
-from testkit.upgrades.releases import RELEASED_COMMITS, Installation, install_release, read_released
+from testkit.upgrades.releases import (
+    RELEASED_COMMITS,
+    SUPPORTED_RELEASES,
+    Installation,
+    released_files,
+)
 from testkit.upgrades.team import Member, running_team, upgrade_team, wait_for
 from trimaran import __version__
 
 pytestmark = pytest.mark.timeout(1200)
-LATEST_RELEASE = list(RELEASED_COMMITS)[-1]
+LATEST_RELEASE = SUPPORTED_RELEASES[-1]
 
 
 # In these two cases, each kind of process talks to each kind of the other release.
@@ -25,9 +28,9 @@ LATEST_RELEASE = list(RELEASED_COMMITS)[-1]
 @pytest.mark.parametrize("trackers_first", [True, False], ids=["trackers first", "peers first"])
 @pytest.mark.parametrize("has_servers", [True, False], ids=["servers", "laptop"])
 def test_the_team_works_in_every_mixed_state(
-    tmp_path: Path, released: Installation, current: Installation, has_servers: bool, trackers_first: bool
+    tmp_path: Path, supported: Installation, current: Installation, has_servers: bool, trackers_first: bool
 ) -> None:
-    with running_team(tmp_path, released, has_servers=has_servers) as team:
+    with running_team(tmp_path, supported, has_servers=has_servers) as team:
         upgrade_team(team, current, trackers_first=trackers_first)
         if has_servers:
             status = wait_for(
@@ -38,14 +41,14 @@ def test_the_team_works_in_every_mixed_state(
             assert [node["version"] for node in status["nodes"]] == [__version__] * 3
 
         # A device that still has the earlier release can join afterwards, and the others see its version.
-        desktop = Member(tmp_path / "desktop", released)
+        desktop = Member(tmp_path / "desktop", supported)
         try:
             desktop.answer("join", TRIMARAN_INVITE=team.ben.answer("invite", "create", "--device")["link"])
             desktop.answer("get", "crew/model.bin")
             assert (desktop.directory / "model.bin").read_bytes() == team.model.read_bytes()
             devices = team.ben.answer("device", "list")
             (other,) = [device["version"] for device in devices if not device["current"]]
-            assert released.version.startswith(other)
+            assert other == supported.version
             wait_for(
                 "the versions of Ben's devices",
                 lambda: {
@@ -59,17 +62,17 @@ def test_the_team_works_in_every_mixed_state(
 
 @pytest.mark.parametrize("release", RELEASED_COMMITS)
 def test_the_released_golden_files_are_those_of_the_release(release: str) -> None:
-    with tarfile.open(fileobj=io.BytesIO(read_released(release, "tests/formats/golden"))) as archive:
-        for entry in filter(tarfile.TarInfo.isfile, archive):
-            kept = ROOT / "tests/formats/released" / release / Path(entry.name).name
-            assert kept.read_bytes() == archive.extractfile(entry).read(), kept
+    for name, content in released_files(release, "tests/formats/golden").items():
+        kept = ROOT / "tests/formats/released" / release / Path(name).name
+        is_interface = kept.name.startswith(("http", "rpc", "command", "peer_protocol", "raft_protocol"))
+        if release in SUPPORTED_RELEASES or not is_interface:
+            assert kept.read_bytes() == content, kept
 
 
-@pytest.mark.ci_cases(LATEST_RELEASE)
 def test_a_folder_that_a_release_has_stopped_publishes_no_deletion(
-    tmp_path: Path, released: Installation, current: Installation
+    tmp_path: Path, supported: Installation, current: Installation
 ) -> None:
-    ana, ben = Member(tmp_path / "ana", released), Member(tmp_path / "ben", released)
+    ana, ben = Member(tmp_path / "ana", supported), Member(tmp_path / "ben", supported)
     ana.start("--name", "ana", "--base-port", str(free_base_port(1)))
     ana.answer("group", "create", "crew")
     ben.answer("join", "--name", "ben", TRIMARAN_INVITE=ana.answer("invite", "create", "crew")["link"])
@@ -95,10 +98,10 @@ def test_a_folder_that_a_release_has_stopped_publishes_no_deletion(
     assert read(ana.work).keys() == {"kept", "deleted", "added"}
 
 
-def test_the_open_questions_of_a_release_stay_open(tmp_path: Path, current: Installation) -> None:
-    (tmp_path / "released").mkdir()
-    released = install_release("1.2.0", tmp_path / "released")
-    ana, ben = Member(tmp_path / "ana", released), Member(tmp_path / "ben", released)
+def test_the_open_questions_of_a_release_stay_open(
+    tmp_path: Path, supported: Installation, current: Installation
+) -> None:
+    ana, ben = Member(tmp_path / "ana", supported), Member(tmp_path / "ben", supported)
 
     def held() -> set[str]:
         return {Path(path).name for question in ben.folder()["questions"] for path in question["paths"]}

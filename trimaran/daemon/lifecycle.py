@@ -54,7 +54,6 @@ def start_daemon(
     The daemon is not a child of this process. Of the `TRIMARAN_` variables, it gets only those in `environment`.
     """
     home = options.home_folder
-    # Only a daemon opens the home's data, so a client can use the running daemon of a later release, whatever the format.
     if lock_holder(home) is None:
         reject_daemon_of_root(home)
         HOME_FORMAT.check(home)

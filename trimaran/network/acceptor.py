@@ -135,7 +135,7 @@ class Acceptor:
         self._log = log
         self._pending: ConnectionSlots[_Pending] = ConnectionSlots(pending_max)
         self._tasks = TaskSet()
-        self._accepting: asyncio.Task[None] | None = None
+        self._accepting: list[asyncio.Task[None]] = []
 
     @property
     def pending(self) -> int:
@@ -144,11 +144,11 @@ class Acceptor:
     def start(self, listener: socket.socket) -> None:
         """Start accepting on a listening socket, in a task that runs until `stop`."""
         listener.setblocking(False)
-        self._accepting = asyncio.create_task(self._accept(listener))
+        self._accepting.append(asyncio.create_task(self._accept(listener)))
 
     async def stop(self) -> None:
         """Stop accepting and cancel pending connections. The caller closes the listener."""
-        await cancel_and_wait(self._accepting)
+        await cancel_and_wait(*self._accepting)
         await asyncio.sleep(0)  # Let every `receive` task start, so that it closes its socket when cancelled.
         await cancel_and_wait(*self._tasks)
 

@@ -32,7 +32,7 @@ class BoundedConnection(web.RequestHandler):
     with a malformed one, is discarded, so that the client still gets the error response.
     """
 
-    def __init__(self, server: web.Server, *, allows_pipelining: bool = True) -> None:
+    def __init__(self, server: web.Server, *, allows_pipelining: bool) -> None:
         loop = asyncio.get_running_loop()
         super().__init__(server, loop=loop, read_bufsize=BODY_BUFFER_BYTES, **server._kwargs)
         self._body: StreamReader = EMPTY_PAYLOAD  # The body of the latest request.

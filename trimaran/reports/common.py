@@ -79,6 +79,8 @@ class Fault(StrEnum):
     TRACKER_NOT_READY = "tracker-not-ready"
     TRACKER_FORMER_CA = "tracker-former-ca"
     TRACKER_CLONED = "tracker-cloned"
+    TRACKER_OUTDATED = "tracker-outdated"
+    UPGRADE_NEEDED = "upgrade-needed"
     ROLLED_BACK = "rolled-back"
     PROXY = "proxy"
     ROUTER_SILENT = "router-silent"

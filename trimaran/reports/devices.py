@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from typing import Literal
 
-from trimaran.releases import SILENT_VERSION
 from trimaran.structs import FrozenStruct
 
 from .common import Diagnosis, JoinRole, NetworkPath, Role
@@ -44,7 +43,7 @@ class OwnDevice(FrozenStruct):
     added_through: str | None = None  # The name of a removed device that added this one.
     node_ids: list[str] = []  # The trackers whose data the device has. It then has the CA's private key.
     is_removed: bool = False  # The device is listed, to operators, only because it still has that key.
-    # The release that the device last ran. None if it has not been online since all trackers run 1.1 or later.
+    # The release that the device last ran. None if the trackers have not recorded one.
     version: str | None = None
 
 
@@ -184,7 +183,7 @@ class Status(FrozenStruct):
     own_tracker: str = ""  # Says that this home runs a tracker, and when members last reached it.
     synced_folders: list[SyncFolder] = []  # The synced folders, with their failed hooks and skipped shares.
     daemon_problems: list[str] = []  # Describes the parts of the daemon that are failing or stalled now.
-    version: str = SILENT_VERSION  # The release that the daemon runs, which may be later than the client's.
+    version: str = ""  # The release that the daemon runs.
     # The former members of your first 50 groups who still control the cluster.
     former_controllers: list[Controller] = []
     problems: list[Diagnosis] = []  # Those that stop sync come first.

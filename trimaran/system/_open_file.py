@@ -3,7 +3,7 @@ from __future__ import annotations
 import os
 
 
-class OpenFile(int):
+class Descriptor(int):
     """A file descriptor that closes itself at the end of a `with` block."""
 
     def __enter__(self) -> int:

@@ -43,7 +43,7 @@ class ShowGroup(Operation[GroupResponse]):
     """Show a group and its members."""
 
     group: str
-    member: Annotated[str, Meta(description="List only this member. Releases before 1.2 list all.")] = ""
+    member: Annotated[str, Meta(description="List only this member.")] = ""
 
 
 @Route("GET", "/v1/groups/{group}/members", role="member", allows_keys=True)

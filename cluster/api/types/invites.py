@@ -229,7 +229,7 @@ class CheckNodeAddressesResponse(ApiResponse):
 class CheckNodeAddresses(Operation[CheckNodeAddressesResponse]):
     """Test whether this node can connect to a device that has a tracker invite, which stays valid.
 
-    The node opens a TCP connection to each HOST:PORT, sends nothing, and expects to read the nonce. Since release 1.1.
+    The node opens a TCP connection to each HOST:PORT, sends nothing, and expects to read the nonce.
     """
 
     secret: InviteSecret

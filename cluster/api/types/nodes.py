@@ -40,6 +40,10 @@ class NodeView(FrozenStruct):
     is_disk_full: bool = False  # Only the leader knows this. It is withheld from callers outside the team.
 
     @property
+    def is_in_home(self) -> bool:
+        return self.addresses != []
+
+    @property
     def urls(self) -> list[str]:
         """All URLs at which the node may answer. Another node may answer there instead."""
         return list(dict.fromkeys([*(self.addresses or ()), self.address]))
@@ -55,6 +59,7 @@ class StatusResponse(ApiResponse):
     has_clone: bool = False  # Another process is running with this node's data, or with a copy of the data.
     nodes: list[NodeView]
     version: str
+    oldest_release: str = ""  # The node refuses the devices and trackers of earlier releases.
     cluster_version: int = 1  # The cluster version. It increases once every node supports a higher version.
     # Equal on all nodes that report the same `state_digest_at_ms`. 0 until the first digest.
     state_digest: int = 0
@@ -70,10 +75,6 @@ class StatusResponse(ApiResponse):
     space_used_percent: int | None = None
     # For operators and nodes: the Raft addresses of the nodes that have used an invite but have not joined, by id.
     joining: dict[str, str] = msgspec.field(default_factory=dict)
-
-    def is_in_home(self, node: NodeView) -> bool:
-        """Return whether a node runs in a home. Before release 1.2, a node says that only of itself."""
-        return node.addresses != [] or (node.id == self.node and bool(self.addresses))
 
 
 @Route("GET", "/v1/status", Access.OPEN)

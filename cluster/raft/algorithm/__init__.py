@@ -1,4 +1,4 @@
 """The Raft algorithm: leader election, log replication and commitment.
 
-docs/concepts/raft.md maps the paper's sections to the modules, and lists the defects of PySyncObj that they correct.
+docs/design/raft.md maps the paper's sections to the modules, and lists the defects of PySyncObj.
 """

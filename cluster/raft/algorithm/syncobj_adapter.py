@@ -1,7 +1,6 @@
 """An adapter that exposes PySyncObj's private state and rules under readable names.
 
-`RaftState` inherits from the adapter. No other module may use PySyncObj's private names. See "What PySyncObj does"
-in ARCHITECTURE.md.
+`RaftState` inherits from the adapter. No other module may use PySyncObj's private names. See docs/design/raft.md.
 
 To apply a rule, a method builds the message that PySyncObj would have received from the network, and reads the
 response from a fake transport. `_SyncObj__x` is Python's mangled name for the private attribute `SyncObj.__x`.

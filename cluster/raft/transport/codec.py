@@ -13,6 +13,7 @@ import msgspec
 
 from cluster.raft.messages import Message
 from trimaran.decoding import DECODE_ERRORS
+from trimaran.releases import OLDEST_RELEASE, is_outdated
 
 FRAME_BYTES_MAX = 8 * 1024 * 1024
 GREETING_BYTES_MAX = 4096
@@ -32,8 +33,8 @@ class Hello(msgspec.Struct, frozen=True, array_like=True, tag=101):
     connection. `held` lists the ids of the sender's other connections to the receiver. The receiver closes
     any other connection to the sender as stale.
 
-    `takes_notes` says that the sender understands `Note`, as all nodes do since release 1.2. `is_in_home` says that
-    it runs on a user's device.
+    `takes_notes` is always true, because a node of release 1.2 sends no `Note` otherwise. `is_in_home` says that the
+    sender runs on a user's device, and `release` is its version of Trimaran.
     """
 
     protocol: int
@@ -44,15 +45,17 @@ class Hello(msgspec.Struct, frozen=True, array_like=True, tag=101):
     held: list[int]
     takes_notes: bool = False
     is_in_home: bool = False
+    release: str = ""
 
 
 class Welcome(msgspec.Struct, frozen=True, array_like=True, tag=102):
-    """Accepts a connection. From then on, both nodes may send messages. The last two fields are as in `Hello`."""
+    """Accepts a connection. From then on, both nodes may send messages. The last three fields are as in `Hello`."""
 
     protocol: int
     node_id: str
     takes_notes: bool = False
     is_in_home: bool = False
+    release: str = ""
 
 
 class Reject(msgspec.Struct, frozen=True, array_like=True, tag=103):
@@ -72,6 +75,14 @@ Greeting = Hello | Welcome | Reject
 _encoder = msgspec.msgpack.Encoder()
 _messages: msgspec.msgpack.Decoder[Message | Note] = msgspec.msgpack.Decoder(Message | Note)
 _greetings: msgspec.msgpack.Decoder[Greeting] = msgspec.msgpack.Decoder(Greeting)
+
+
+def reason_if_outdated(greeting: Hello | Welcome) -> str | None:
+    """Return why the sender's release may not connect, or None if it may."""
+    # Of the releases that do not name themselves, only 1.2 takes notes.
+    if is_outdated(greeting.release or ("1.2" if greeting.takes_notes else "1.1")):
+        return f"node {greeting.node_id} runs a release of Trimaran before {OLDEST_RELEASE}: upgrade it"
+    return None
 
 
 def encode(message: Message | Note | Greeting) -> bytearray:

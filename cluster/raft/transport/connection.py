@@ -35,6 +35,7 @@ from cluster.raft.transport.codec import (
     decode_greeting,
     decode_message,
     encode,
+    reason_if_outdated,
 )
 from trimaran.network.abort import abort
 from trimaran.network.tls_buffers import use_large_tls_buffer
@@ -219,6 +220,8 @@ class Connection(asyncio.Protocol):
                 raise FrameError(f"rejected: {greeting.reason[:200]}")
             if not isinstance(greeting, Welcome) or greeting.node_id != self.dialled.node_id:
                 raise FrameError("unexpected response to the greeting")
+            if reason := reason_if_outdated(greeting):
+                raise FrameError(reason)
             self._established(greeting, held=None)
             return
         if not isinstance(greeting, Hello):

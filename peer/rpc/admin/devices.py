@@ -30,7 +30,7 @@ async def list_devices(host: Host, user: str) -> list[t.OwnPeerView]:
         async with home_operator(host.options) as operator:
             exported = (await operator.export_user(user)).peers
         peers = [replace(peer, current=peer.peer_id == own_id) for peer in exported]
-    # The trackers learn the version only from an announcement, and only once all of them run 1.1 or later.
+    # The trackers learn the version only from an announcement.
     return [replace(peer, version=__version__) if peer.current else peer for peer in peers]
 
 

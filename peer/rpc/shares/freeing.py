@@ -1,6 +1,6 @@
 """Frees space in a synced folder: deselects paths, and deletes their files on this device only.
 
-See docs/decisions/selective-sync.md.
+See docs/design/sync.md.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from peer.home.records import FolderConfig, Selection
 from peer.manifest import Manifest
 from peer.paths import base_name, path_in_share
 from peer.session.engine import Engine
-from peer.sharing.copy_check import Content, Discard
+from peer.sharing.copy_check import Content, DiscardedContent
 from peer.storage.index import ContentScope, is_file
 from peer.storage.plan import Selector
 from peer.sync.state.live_copy import LiveCopy
@@ -74,7 +74,7 @@ async def changing_selection(
 
 async def _files_to_confirm(
     engine: Engine, live: LiveCopy, selector: Selector, confirmed: Collection[bytes]
-) -> Discard:
+) -> DiscardedContent:
     """Return the selected files of a working copy that are not `confirmed`, and that the group has not replaced.
 
     The rows decide, because a file that the user has already deleted still has a snapshot.
@@ -108,7 +108,7 @@ async def _files_to_confirm(
         return files
 
     version = copy.base.version if copy.base else None
-    return Discard(copy.group, live.name, await asyncio.to_thread(find), version)
+    return DiscardedContent(copy.group, live.name, await asyncio.to_thread(find), version)
 
 
 async def _delete_files(

@@ -1,4 +1,4 @@
-"""Selective sync: chooses which paths of a synced folder this device stores. See docs/decisions/selective-sync.md."""
+"""Selective sync: chooses which paths of a synced folder this device stores. See docs/design/sync.md."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The thresholds at which local changes look like an accident. docs/decisions/accidents.md has the reasons."""
+"""The thresholds at which local changes look like an accident. docs/design/sync.md has the reasons."""
 
 from __future__ import annotations
 

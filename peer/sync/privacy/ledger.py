@@ -98,7 +98,10 @@ class Ledger:
         return mount_points(self._copy.path)
 
     def _note_withheld(self) -> None:
-        """Hold the paths that a release up to 1.2 has listed in the folder, because a member had removed their rule."""
+        """Hold the paths that a release up to 1.2 has stored in the folder, because a member had removed their rule.
+
+        The home's migration cannot read that list, because the folder's disk may be absent.
+        """
         with suppress(FileNotFoundError, NotADirectoryError):
             listed = os.fsdecode(Path(self._copy.path, METADATA_FOLDER, "withheld").read_bytes()).split("\0")
             for path in filter(is_utf8, set(listed) - self.entries.keys() - {""}):

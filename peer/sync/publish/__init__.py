@@ -6,6 +6,6 @@ the rest to the base. `share` publishes a whole working copy by hand, after `rep
 An edit of an outstanding path is left out, without an error. When the group's file arrives, the update turns the edit
 into a conflict copy. If it does not arrive soon, a later publish gives the group's file the conflict name instead.
 
-History is per file (docs/decisions/file-history.md). `capture` copies the published content into the history store as
+History is per file (docs/design/sync.md). `capture` copies the published content into the history store as
 *snapshots*, because the user will overwrite the files. `retention` tells the trackers which versions they may prune.
 """

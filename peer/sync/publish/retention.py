@@ -4,7 +4,7 @@ The trackers see no paths, so they rely on the author to say which recent versio
 
 A version is *needed* if it wrote one of the latest `STATES_RETAINED` states of any file, if it made one of a file's latest
 deletions, or if it wrote the state that such a deletion removed. In any case of doubt, it is needed too.
-docs/decisions/file-history.md has the reasons.
+docs/design/sync.md has the reasons.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Finds and changes the settings of a shared or synced path.
 
-docs/decisions/folder-settings.md explains how settings are kept and inherited.
+docs/design/sync.md explains how settings are kept and inherited.
 
 A *record* is the saved `FolderConfig` of one target at one path. The database returns records oldest first, so in a
 loop the newest one wins. The exclusions of a record that `receives` may only say what not to download. Those of any

@@ -1,6 +1,6 @@
 // The HTTP client for the daemon: login, actions, uploads, and the stream of documents.
 //
-// Each tab keeps its own bearer token in session storage. See docs/decisions/web-ui.md.
+// Each tab keeps its own bearer token in session storage. See docs/design/daemon.md.
 
 const TOKEN_KEY = "trimaran-token";
 const SILENT_MS_MAX = 12_000; // The daemon sends a heartbeat every 5 seconds.

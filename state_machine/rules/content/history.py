@@ -4,7 +4,7 @@ A file name and version number must never refer to two different contents. A gro
 last number of each name that is no longer in use. When there are too many such names, the lowest numbers are
 merged into one floor for all new names.
 
-docs/decisions/version-numbers.md and docs/decisions/file-history.md have the rules. Versions are pruned only when
+docs/design/sync.md has the rules. Versions are pruned only when
 a new version is published.
 
 Times come from the clocks of the nodes that proposed the versions, and may be out of order.
@@ -146,7 +146,10 @@ def _plan_eviction(
 
 
 def _has_key_limits(state: State, user: str) -> bool:
-    """Return whether a user's versions count towards the limits for access keys. The key may have been revoked."""
+    """Return whether a user's versions count towards the limits for access keys. The key may have been revoked.
+
+    Earlier cluster versions have no such limits, and their log entries must replay as they were applied.
+    """
     return state.cluster_version >= CLUSTER_VERSION_1_2 and is_key_user(user)
 
 
@@ -167,6 +170,7 @@ def _check_key_eviction_rate(state: State, own: list[File], new: File) -> None:
     `own` are the author's versions of the file.
     """
     today = sum(new.shared_ms - version.shared_ms < DAY_MS for version in own)
+    # Entries of an earlier cluster version are replayed with the limit under which they were applied.
     is_upgraded = state.cluster_version >= CLUSTER_VERSION_1_2
     daily_max = limits.KEY_VERSIONS_PER_DAY_MAX if is_upgraded else _KEY_VERSIONS_PER_DAY_BEFORE_1_2
     if state.access_key(new.shared_by) is not None and today >= daily_max:

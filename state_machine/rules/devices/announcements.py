@@ -78,7 +78,7 @@ def plan_announcement(state: State, announcement: Announcement) -> tuple[Announc
         has_full_list = False
     machine = announcement.machine or peer.machine
     changed = replace(peer, addresses=addresses, has_full_announcement=has_full_list, machine=machine)
-    # A node of release 1.0 ignores the field, so storing it any earlier would make the states differ.
+    # Replaying a log entry of an earlier cluster version must give the state that it gave then.
     if announcement.release and state.cluster_version >= CLUSTER_VERSION_1_1:
         changed = replace(changed, release=announcement.release)
     if changed != peer:

@@ -1,4 +1,4 @@
-"""Rules that add, accept and remove replicas, and grant their claims. See docs/decisions/replica-assignment.md.
+"""Rules that add, accept and remove replicas, and grant their claims. See docs/design/storage.md.
 
 A *claim* is a replica's commitment to store a file from one version on. The replica may delete the file once
 the trackers have granted its *release*.

@@ -43,7 +43,7 @@ if certificate:
     tls.load_cert_chain(*certificate)
 opened = tls.wrap_socket(socket.create_connection((host, 7000)), server_hostname=transport.SERVER_NAME)
 try:
-    opened.sendall(codec.encode(codec.Hello(codec.PROTOCOL, cluster_id, claimed_id, node_id, 1, [])))
+    opened.sendall(codec.encode(codec.Hello(codec.PROTOCOL, cluster_id, claimed_id, node_id, 1, [], True)))
     response = opened.recv(4096)
 except OSError:
     response = b""

@@ -114,7 +114,7 @@ def test_cluster_lifecycle(tmp_path: Path) -> None:
 
         operator.lose("host1")
         operator.follow("cluster.md", "Replace a node")
-        operator.follow("certificates.md", "Rotate the CA", "host2")
+        operator.follow("cluster.md", "Rotate the CA", "host2")
         for host in list(operator.nodes):
             operator.follow("cluster.md", "Restart or upgrade", host)
         operator.follow("cluster.md", "Set quotas", "host2")

@@ -1,6 +1,7 @@
 """The simulation passes in every scenario, fails without any one correction, and is deterministic."""
 
 import os
+import re
 import subprocess
 import sys
 from collections import Counter
@@ -147,11 +148,10 @@ def test_summary_reports_totals_faults_and_replay_command() -> None:
         assert part in text
 
 
-def test_readme_lists_the_known_failing_seeds() -> None:
-    record = (Path(chaos_tests.__path__[0]) / "README.md").read_text()
-    assert [
-        name for name, seed in KNOWN_FAILING_SEEDS.items() if f"seed {seed} without `{name}`" not in record
-    ] == []
+def test_the_readme_shows_a_known_failing_seed() -> None:
+    readme = (Path(chaos_tests.__path__[0]) / "README.md").read_text()
+    ((seed, name),) = re.findall(r"--seed (\d+) --seconds \d+ --without ([\w-]+)", readme)
+    assert KNOWN_FAILING_SEEDS[name] == int(seed)
 
 
 @pytest.mark.parametrize("seed", ["3", pytest.param("0", marks=pytest.mark.long)])

@@ -26,6 +26,7 @@ from testkit.tls import login_tls
 from testkit.trackers.in_memory import PASSWORD, Reply, Trackers, file_body, running
 from testkit.waiting import HANG_SECONDS, until
 from trimaran import __version__
+from trimaran.releases import OLDEST_RELEASE
 
 
 @pytest.fixture
@@ -449,6 +450,28 @@ async def test_an_unknown_request_of_a_later_release_asks_for_newer_trackers(
     assert codes == (["unsupported"] * 3 if is_later else ["invalid", "no-such-route", "method-not-allowed"])
     assert await code("POST", GROUPS, {"name": 5}) == "invalid"
     assert (await trackers.call("GET", f"{GROUPS}?colour=red", login=trackers.anna)).status == 200
+
+
+@pytest.mark.parametrize(
+    ("headers", "is_refused"),
+    [
+        ({}, False),
+        ({"Trimaran-Position": ""}, False),
+        ({"Accept": "application/json, application/problem+json"}, False),
+        ({"Trimaran-Version": "nightly"}, False),
+        ({"Trimaran-Version": OLDEST_RELEASE}, False),
+        ({"Trimaran-Version": "1.1.0"}, True),
+        ({"Trimaran-Position": "", "Accept": "application/json, application/problem+json"}, True),
+    ],
+)
+async def test_only_a_release_before_the_oldest_is_refused(
+    trackers: Trackers, headers: dict[str, str], is_refused: bool
+) -> None:
+    for method, body in (("GET", None), ("POST", {"name": "ships"})):
+        reply = await trackers.call(method, GROUPS, body=body, login=trackers.anna, headers=headers)
+        assert reply.status == (501 if is_refused else 200)
+    assert ("ships" in trackers[0].machine.state.groups) != is_refused
+    assert (await trackers.call("GET", "/v1/status", headers=headers)).status == 200
 
 
 async def test_forged_removal_proofs_are_ignored_and_their_number_is_limited(trackers: Trackers) -> None:

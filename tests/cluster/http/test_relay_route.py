@@ -17,6 +17,7 @@ from testkit.logins import peer_id, peer_of
 from testkit.tls import login_tls
 from testkit.trackers.in_memory import Trackers, running
 from testkit.waiting import HANG_SECONDS
+from trimaran.network.dialing import client_hello
 
 PEER = peer_id("ben")
 RELAY = f"/v1/peers/{PEER}/relay"
@@ -50,7 +51,7 @@ async def relayed(trackers: Trackers) -> AsyncIterator[tuple[asyncio.StreamWrite
         _, caller = await connect(greeting)
         while not (ticket := orjson.loads(await waiting.content.readline()).get("ticket")):
             pass
-        reader, called = await connect(f"TRIMARAN-RELAY {ticket}\n".encode())
+        reader, called = await connect(client_hello(ticket))
     try:
         async with asyncio.timeout(HANG_SECONDS):
             assert await reader.readexactly(len(greeting)) == greeting

@@ -12,10 +12,9 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
 
-import aiohttp
 import pytest
 
-from cluster.http.server import LimitedSite, connections_max
+from cluster.http.server import connections_max
 from state_machine.commands import PublishVersion
 from testkit.logins import make_login, peer_id, peer_of
 from testkit.tls import login_tls, tracker_tls
@@ -52,8 +51,8 @@ async def limited_site(trackers: Trackers) -> int:
     """Serve the first node on another port, with the limits of a real node on handshakes. Return the port."""
     node = trackers[0]
     listener = socket.create_server(("127.0.0.1", 0), backlog=1024)
-    assert isinstance(node.runner, aiohttp.web.ServerRunner)
-    await LimitedSite(node.runner, listener, tracker_tls(), node.service).start()
+    node.runner.server.tls = tracker_tls()
+    node.runner.server.accept_from(listener)
     return listener.getsockname()[1]
 
 

@@ -23,7 +23,7 @@ from cluster.consensus import (
     MembershipError,
     MembershipUnknownError,
     NodeInfo,
-    NodeStatus,
+    RaftNodeStatus,
     Role,
 )
 from cluster.node.certificates import authority as tls
@@ -52,7 +52,7 @@ class Members:
         self.nodes = list(nodes)
 
     def status(self) -> ConsensusStatus:
-        seen = [NodeStatus(node, Role.FOLLOWER, True, 0, 0) for node in self.nodes]
+        seen = [RaftNodeStatus(node, Role.FOLLOWER, True, 0, 0) for node in self.nodes]
         return ConsensusStatus("n1", Role.LEADER, 1, "n1", True, 0, 0, nodes=seen)
 
 

@@ -19,7 +19,6 @@ from cluster.service.peers import relay as relay_module
 from cluster.service.peers.forwarding import Forwarding
 from cluster.service.peers.relay import RENDEZVOUS_BYTES_MAX, UNSENT_TICKETS_MAX, Relay, WaitingPeer
 from cluster.service.settings import ServiceSettings
-from peer.tracker.relay_client import ticket_greeting
 from testkit.logins import peer_id
 from testkit.waiting import HANG_SECONDS
 from trimaran.network.dialing import client_hello
@@ -76,19 +75,16 @@ async def ticket(peer: WaitingPeer) -> bytes:
     async with asyncio.timeout(HANG_SECONDS):
         while (message := await peer.messages.get()) is not None:
             if message.caller:
-                return ticket_greeting(message.ticket)
+                return client_hello(message.ticket)
     raise AssertionError("the relay has ended the request")
 
 
-@pytest.mark.parametrize(("release", "start"), [("1.0", b"TRIMARAN-RELAY "), ("1.1.0", b"\x16\x03")])
-async def test_bytes_are_relayed_in_both_directions(tmp_path: Path, release: str, start: bytes) -> None:
+async def test_bytes_are_relayed_in_both_directions(tmp_path: Path) -> None:
     async with running(tmp_path) as (relay, connect):
-        with relay.register_target(ADAS, "ada", lambda: True, lambda: True, release) as peer:
+        with relay.register_target(ADAS, "ada", lambda: True, lambda: True) as peer:
             first = client_hello(ADAS)
             caller = await connect(first)
-            greeting = await ticket(peer)
-            assert greeting.startswith(start)
-            called = await connect(greeting)
+            called = await connect(await ticket(peer))
             loop = asyncio.get_running_loop()
             assert await received(called) == first
             await loop.sock_sendall(called, b"reply")
@@ -102,7 +98,6 @@ async def test_bytes_are_relayed_in_both_directions(tmp_path: Path, release: str
 async def test_invalid_tickets_and_unknown_peers_are_disconnected(tmp_path: Path) -> None:
     async with running(tmp_path) as (relay, connect):
         assert await received(await connect(client_hello(ADAS))) == b""
-        assert await received(await connect(b"TRIMARAN-RELAY %b\n" % (b"0" * 32))) == b""
         with relay.register_target(ADAS, "ada", lambda: True, lambda: True) as peer:
             await connect(client_hello(ADAS))
             once = await ticket(peer)

@@ -260,6 +260,24 @@ async def test_a_file_is_no_cache(devices: Devices, tmp_path: Path) -> None:
     assert "not a directory" in (await fails("usage", cached(ana, "boats/model"))).message
 
 
+async def test_a_cache_of_a_later_format_is_refused_and_left_unchanged(
+    devices: Devices, tmp_path: Path
+) -> None:
+    ana, root = await devices.add("ana"), tmp_path / "cache"
+    await ana.share(write(tmp_path / "model", weights="1"))
+    use_cache(root, ana)
+    directory = await cached(ana, "boats/model")
+    assert (root / version_cache.FORMAT_FILE).read_text() == "1\n"
+
+    (root / version_cache.FORMAT_FILE).write_text("2\n")
+    for name in ("boats/model", "boats/model@1"):
+        assert "upgrade Trimaran" in (await fails("cache-format", cached(ana, name))).message
+    await fails("cache-format", ana.call(lambda client: client.cache.clear(in_use=True)))
+
+    (root / version_cache.FORMAT_FILE).unlink()  # The releases up to 1.2 write no such file.
+    assert await cached(ana, "boats/model@1") == directory and read(directory) == {"weights": b"1"}
+
+
 async def test_a_cluster_cannot_claim_the_pin_of_another(devices: Devices, tmp_path: Path) -> None:
     ana = await devices.add("ana")
     other = parse_config(

@@ -13,7 +13,7 @@ import pytest
 from cluster.api import types as t
 from cluster.client.client import TrackerClient
 from cluster.client.errors import Unavailable
-from peer.strategy.events import Fault
+from peer.strategy.events import Misbehavior
 from testkit.peers.devices import Devices, fast
 from testkit.waiting import until
 
@@ -106,7 +106,7 @@ async def test_a_report_of_an_unreachable_peer_times_out_early(
     await until(lambda: list(ben.internals.engine.drivers))
     engine = ben.internals.engine
     (driver,) = engine.drivers
-    for fault in Fault:
+    for fault in Misbehavior:
         engine.peer_discovery.report(driver, "p" * 52, fault)
     await engine.peer_discovery.finish_reports()
     getting.cancel()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import shutil
+import socket
 import ssl
 import threading
 from collections.abc import AsyncIterator, Iterator
@@ -173,6 +174,34 @@ async def link_to_folder(device: Device, folder: Path) -> PublicLinkInfo:
     (folder / "sail").write_bytes(b"sail")
     await device.share(folder, "boats")
     return await device.links.create(f"boats/{folder.name}", valid_seconds=3600)
+
+
+@pytest.mark.slow
+async def test_128_downloads_run_at_once_and_the_next_is_refused(ana: Device, tmp_path: Path) -> None:
+    content, link = await share_and_link(ana, tmp_path, 1 << 20)  # This is more than the kernel buffers.
+    url = URL(link.url, encoded=True)
+
+    async def begin() -> tuple[bytes, asyncio.StreamReader, asyncio.StreamWriter]:
+        opened = socket.socket()
+        opened.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 17)  # A download stalls until it is read.
+        opened.connect((url.host, url.port))
+        reader, writer = await asyncio.open_connection(sock=opened)
+        writer.write(f"GET {url.raw_path} HTTP/1.1\r\nHost: peer\r\n\r\n".encode())
+        return await reader.readuntil(b"\r\n\r\n"), reader, writer
+
+    async with asyncio.timeout(HANG_SECONDS):
+        downloads = await asyncio.gather(*(begin() for _ in range(128)))
+        try:
+            downloads.append(await begin())
+            assert downloads[-1][0].startswith(b"HTTP/1.1 503") and b"Retry-After" in downloads[-1][0]
+            for head, reader, _ in downloads[:-1]:
+                assert head.startswith(b"HTTP/1.1 200") and await reader.readexactly(len(content)) == content
+            # Idle connections take no slot.
+            downloads.append(await begin())
+            assert downloads[-1][0].startswith(b"HTTP/1.1 200")
+        finally:
+            for *_, writer in downloads:
+                writer.close()
 
 
 @pytest.mark.parametrize("disconnects", [False, True], ids=["waiting", "disconnecting"])

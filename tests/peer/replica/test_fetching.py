@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from cluster.api.types import FileView
 from peer.home.records import GroupKey
 from peer.manifest import Manifest
-from peer.replica.downloads import Job, ReplicaDownloads
+from peer.replica.downloads import DownloadJob, ReplicaDownloads
 from peer.sharing.offers import Offers
 from peer.storage.staging import Staging
 from testkit.files import disk_space, read, write
@@ -122,7 +122,7 @@ async def test_a_version_counts_if_a_rename_cancels_its_download_at_the_last_mom
         await until(lambda: ("cancelled" if is_whole else "renamed") in reached)
         await offer(offers, group, version, manifest)
 
-    async def cancel_late(downloads: ReplicaDownloads, jobs: list[Job]) -> None:
+    async def cancel_late(downloads: ReplicaDownloads, jobs: list[DownloadJob]) -> None:
         if jobs:
             reached.add("renamed")
             await until(lambda: "whole" in reached)

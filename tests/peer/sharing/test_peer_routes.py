@@ -465,7 +465,7 @@ async def test_connections_without_a_complete_request_are_closed(
     here: Here, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The number of connections is limited, so idle ones must not use it up."""
-    monkeypatch.setattr("peer.sharing.listener.UNAUTHENTICATED_SECONDS_MAX", 0.2)
+    monkeypatch.setattr(here.server.http, "_deadline_seconds", 0.2)
     monkeypatch.setattr("peer.sharing.server.BODY_SECONDS_MAX", 0.2)
     half = [
         b"",

@@ -34,7 +34,7 @@ from peer.sharing import listener
 from peer.sharing.fetcher import asking_order
 from peer.sharing.server import QUEUE_SECONDS_MAX
 from peer.strategy import events as ev
-from peer.strategy.events import Failure
+from peer.strategy.events import RequestFailure
 from peer.strategy.head_start import RETRY_AFTER_SECONDS
 from peer.strategy.scheduler import PieceScheduler
 from peer.strategy.upload_slots import Busy, UploadSlots
@@ -46,7 +46,7 @@ from state_machine.rules.devices.swarm_events import FEW_PEERS_MAX
 from trimaran.network.acceptor import ConnectionSlots
 
 ADDRESSES = ("x",)
-HANDSHAKES_MAX = listener.CONNECTIONS_MAX // 8  # as `LimitedServer` divides its slots
+HANDSHAKES_MAX = listener.CONNECTIONS_MAX // 8  # as in `piece_server_slots`
 ACCEPTED_MAX = listener.CONNECTIONS_MAX - 2 * HANDSHAKES_MAX
 UNLIMITED = 1e12
 HASH_BYTES_PER_SECOND = 1.5e9
@@ -386,7 +386,7 @@ class Swarm:
         self._feed(peer, ev.TokenExpired())
         for flow in list(peer.receiving):
             self._cancel_at_server(flow)
-            self._answer(flow, ev.PieceFailed(flow.request, Failure.DISCONNECTED))
+            self._answer(flow, ev.PieceFailed(flow.request, RequestFailure.DISCONNECTED))
 
     def tracker(self, up: bool) -> None:
         self.tracker_up = up
@@ -404,7 +404,7 @@ class Swarm:
         for link in list(peer.connections.values()):
             self._disconnect(peer, link.other, leaving=graceful)
         for flow in list(peer.sending) + self._queued_at(peer):
-            self._break(flow, Failure.DISCONNECTED)
+            self._break(flow, RequestFailure.DISCONNECTED)
         for flow in list(peer.asked.values()):
             self._cancel_at_server(flow)
 
@@ -514,7 +514,7 @@ class Swarm:
         elif flow.state != "over":
             flow.line = None
             self._cancel_at_server(flow)
-            self._answer(flow, ev.PieceFailed(flow.request, Failure.DISCONNECTED))
+            self._answer(flow, ev.PieceFailed(flow.request, RequestFailure.DISCONNECTED))
         else:
             flow.line = None
 
@@ -604,7 +604,7 @@ class Swarm:
         if flow.state == "over":
             return
         if line is None:
-            self._break(flow, Failure.DISCONNECTED)
+            self._break(flow, RequestFailure.DISCONNECTED)
             return
         flow.line, line.flow = line, flow
         self._prove(line)
@@ -615,13 +615,13 @@ class Swarm:
         if flow.state == "over":
             return
         if not server.alive:
-            self._break(flow, Failure.DISCONNECTED)
+            self._break(flow, RequestFailure.DISCONNECTED)
             return
         if flow.asker.token_until <= self.now:
-            self._break(flow, Failure.REJECTED)
+            self._break(flow, RequestFailure.REJECTED)
             return
         if flow.index >= 0 and not server.download.picker.have >> flow.index & 1:
-            self._break(flow, Failure.PIECE_MISSING)
+            self._break(flow, RequestFailure.PIECE_MISSING)
             return
         if server.mute:
             return
@@ -632,7 +632,7 @@ class Swarm:
         if isinstance(answer, Busy):
             flow.state = "over"
             del self._flows_by_ticket[flow.ticket]
-            self._answer(flow, ev.PieceFailed(flow.request, Failure.BUSY, answer.retry_after_seconds))
+            self._answer(flow, ev.PieceFailed(flow.request, RequestFailure.BUSY, answer.retry_after_seconds))
         elif answer:
             self._begin(flow)
         else:
@@ -640,9 +640,11 @@ class Swarm:
 
     def _waited_too_long(self, flow: Flow) -> None:
         if flow.state == "queued":
-            self._reject(flow, Failure.BUSY, flow.server.queue.retry_after_seconds(flow.asker.name, self.now))
+            self._reject(
+                flow, RequestFailure.BUSY, flow.server.queue.retry_after_seconds(flow.asker.name, self.now)
+            )
 
-    def _reject(self, flow: Flow, failure: Failure, retry_after_seconds: float = 0.0) -> None:
+    def _reject(self, flow: Flow, failure: RequestFailure, retry_after_seconds: float = 0.0) -> None:
         flow.state = "over"
         self._answer(flow, ev.PieceFailed(flow.request, failure, retry_after_seconds))
         # Schedule an event, because direct calls would recurse once per waiting request.
@@ -651,16 +653,16 @@ class Swarm:
     def _begin(self, flow: Flow) -> None:
         server, asker = flow.server, flow.asker
         if asker.token_until <= self.now:  # the request may have waited
-            self._reject(flow, Failure.REJECTED)
+            self._reject(flow, RequestFailure.REJECTED)
             return
         if flow.index < 0:
             index = server.choice.pick(flow.want & server.state.have, self.now)
             if index is None:
-                self._reject(flow, Failure.NOTHING_TO_CHOOSE)
+                self._reject(flow, RequestFailure.NOTHING_TO_CHOOSE)
                 return
             flow.index = index
         if not server.state.head_start.may_send(asker.name, flow.index, self.now):
-            self._reject(flow, Failure.BUSY, RETRY_AFTER_SECONDS)
+            self._reject(flow, RequestFailure.BUSY, RETRY_AFTER_SECONDS)
             return
         length = min(self.piece_bytes, self.size_bytes - flow.index * self.piece_bytes)
         server.choice.send_started(asker.name, flow.index, self.now)
@@ -747,7 +749,7 @@ class Swarm:
         for ticket in flow.server.queue.release(flow.ticket, self.now):
             self._begin(self._flows_by_ticket[ticket])
 
-    def _break(self, flow: Flow, failure: Failure) -> None:
+    def _break(self, flow: Flow, failure: RequestFailure) -> None:
         if flow.state == "moving":
             self._move(flow)
             self._leave(flow)

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from peer.bitfield import full_mask, mask_indices
 from peer.strategy import events as ev
-from peer.strategy.events import Failure, Fault, WaitReason
+from peer.strategy.events import Misbehavior, RequestFailure, WaitReason
 from peer.strategy.peer_list import CONNECTIONS_MAX, LARGE_SWARM_PEERS, UNVERIFIED_PEERS_MAX
 from peer.strategy.scheduler import PieceScheduler
 
@@ -140,7 +140,7 @@ def test_after_any_events_no_piece_is_lost_or_counted_twice_and_the_download_com
             case 11:
                 open_requests.pop(number, None)
                 closed.append(number)
-                failure = list(Failure)[value % len(Failure)]
+                failure = list(RequestFailure)[value % len(RequestFailure)]
                 download.feed(ev.PieceFailed(number, failure, (value % 50) / 10), now)
             case 12:
                 download.feed(ev.PieceCorrupt(number), now)
@@ -220,7 +220,7 @@ def test_a_seeder_chooses_pieces_only_while_other_peers_download() -> None:
     crowded.feed(ev.PeerJoined("b", ("x",), False), 0.0)
     crowded.feed(ev.Connected("a", full_mask(16)), 0.0)
     (ask,) = of(ev.RequestNext, crowded.actions(0.0))
-    crowded.feed(ev.PieceFailed(ask.request, Failure.NOTHING_TO_CHOOSE), 0.1)
+    crowded.feed(ev.PieceFailed(ask.request, RequestFailure.NOTHING_TO_CHOOSE), 0.1)
     assert of(ev.RequestPiece, crowded.actions(0.1)), "after 204, pieces are requested by index"
 
 
@@ -233,7 +233,7 @@ def test_peer_that_sends_a_corrupt_piece_is_banned_and_the_piece_is_reassigned()
     download.feed(ev.PieceCorrupt(asked.request), 0.1)
     actions = download.actions(0.1)
     assert [(drop.peer_id, drop.banned) for drop in of(ev.DropPeer, actions)] == [("a", True)]
-    assert of(ev.ReportPeer, actions) == [ev.ReportPeer("a", Fault.BAD_PIECE)]
+    assert of(ev.ReportPeer, actions) == [ev.ReportPeer("a", Misbehavior.BAD_PIECE)]
     assert [request.peer_id for request in of(ev.RequestPiece, actions)] == ["b"]
     download.feed(ev.Connected("a", 1), 0.2)
     assert [drop.peer_id for drop in of(ev.DropPeer, download.actions(0.2))] == ["a"]
@@ -244,7 +244,7 @@ def test_a_peer_that_has_only_a_part_of_a_piece_is_asked_for_others() -> None:
     download.feed(ev.Connected("a", full_mask(3)), 0.0)
     (asked,) = of(ev.RequestPiece, download.actions(0.0))
     download.feed(ev.PieceArrived(asked.request), 0.1)
-    download.feed(ev.PieceFailed(asked.request, Failure.CHUNKS_MISSING), 0.1)
+    download.feed(ev.PieceFailed(asked.request, RequestFailure.CHUNKS_MISSING), 0.1)
     actions = download.actions(0.1)
     assert not of(ev.DropPeer, actions) and not of(ev.ReportPeer, actions)
     others = of(ev.RequestPiece, actions)
@@ -259,7 +259,7 @@ def test_a_peer_with_only_parts_is_asked_once_for_each_piece_and_another_for_the
         actions = download.actions(step / 10)
         assert not of(ev.DropPeer, actions) and not of(ev.ReportPeer, actions)
         for asked in of(ev.RequestPiece, actions):
-            download.feed(ev.PieceFailed(asked.request, Failure.CHUNKS_MISSING), step / 10)
+            download.feed(ev.PieceFailed(asked.request, RequestFailure.CHUNKS_MISSING), step / 10)
             indices.append(asked.index)
     assert sorted(indices) == list(range(40))
     assert download.wait_reason is WaitReason.PIECES_MISSING
@@ -271,7 +271,7 @@ def test_a_busy_peer_gets_no_request_while_others_do() -> None:
     download = scheduler(1)
     download.feed(ev.Connected("a", 1), 0.0)
     (asked,) = of(ev.RequestPiece, download.actions(0.0))
-    download.feed(ev.PieceFailed(asked.request, Failure.BUSY, 2.0), 0.0)
+    download.feed(ev.PieceFailed(asked.request, RequestFailure.BUSY, 2.0), 0.0)
     actions = download.actions(0.0)
     assert not of(ev.RequestPiece, actions)
     assert download.wait_reason is WaitReason.BUSY
@@ -285,7 +285,7 @@ def test_busy_peer_is_retried_after_its_retry_after_time() -> None:
     download = scheduler(1)
     download.feed(ev.Connected("a", 1), 0.0)
     (asked,) = of(ev.RequestPiece, download.actions(0.0))
-    download.feed(ev.PieceFailed(asked.request, Failure.BUSY, 2.0), 0.0)
+    download.feed(ev.PieceFailed(asked.request, RequestFailure.BUSY, 2.0), 0.0)
     now = 0.0
     for _ in range(20):
         if requests := of(ev.RequestPiece, download.actions(now)):
@@ -456,7 +456,7 @@ def test_unreachable_peer_is_retried_with_backoff_and_reported_once() -> None:
         now = max(download.wake_at, now + 0.01)
     assert 8 <= len(tries) <= 40
     assert tries[-1] - tries[-2] > 10
-    assert reports == [ev.ReportPeer("a", Fault.UNREACHABLE)]
+    assert reports == [ev.ReportPeer("a", Misbehavior.UNREACHABLE)]
 
 
 def test_fake_pex_peers_use_bounded_memory_and_do_not_hide_real_peers() -> None:
@@ -555,9 +555,15 @@ def test_open_requests_stay_within_the_memory_budget() -> None:
 
 
 @pytest.mark.parametrize(
-    "failure", [Failure.REJECTED, Failure.PIECE_MISSING, Failure.DISCONNECTED, Failure.MALFORMED]
+    "failure",
+    [
+        RequestFailure.REJECTED,
+        RequestFailure.PIECE_MISSING,
+        RequestFailure.DISCONNECTED,
+        RequestFailure.MALFORMED,
+    ],
 )
-def test_after_any_failure_another_peer_gets_the_request(failure: Failure) -> None:
+def test_after_any_failure_another_peer_gets_the_request(failure: RequestFailure) -> None:
     download = scheduler(1)
     download.feed(ev.Connected("a", 1), 0.0)
     (asked,) = of(ev.RequestPiece, download.actions(0.0))
@@ -580,7 +586,7 @@ def test_the_late_rejections_of_a_full_pipeline_cause_only_one_pause() -> None:
         assert asked
     download.feed(ev.TokenRenewed(), now)  # The open requests still have the revoked token.
     for request in asked:
-        download.feed(ev.PieceFailed(request.request, Failure.REJECTED), now)
+        download.feed(ev.PieceFailed(request.request, RequestFailure.REJECTED), now)
     assert of(ev.RequestPiece, download.actions(now + 1.5))
 
 
@@ -626,7 +632,7 @@ def test_idle_seeders_cannot_block_a_download(is_silent: bool, connections: int)
             if isinstance(action, ev.FindPeers):
                 download.feed(ev.PeerJoined("true", ("true:1",), True), now)
             elif isinstance(action, ev.RequestPiece | ev.RequestNext) and not is_silent:
-                download.feed(ev.PieceFailed(action.request, Failure.BUSY, 1.0), now)
+                download.feed(ev.PieceFailed(action.request, RequestFailure.BUSY, 1.0), now)
     assert [action.peer_id for action in of(ev.Connect, seen)] == ["true"]
 
 
@@ -656,7 +662,7 @@ def test_a_move_repeats_the_open_requests_without_blaming_the_peer(event: ev.Eve
     assert lost
     download.feed(event, 1.0)
     for number in lost:  # The connections are aborted too.
-        download.feed(ev.PieceFailed(number, Failure.DISCONNECTED), 1.0)
+        download.feed(ev.PieceFailed(number, RequestFailure.DISCONNECTED), 1.0)
     actions = download.actions(1.0)
     assert {action.request for action in of(ev.CancelRequest, actions)} == lost
     assert len(download.requests) == len(lost)
@@ -705,8 +711,8 @@ def test_the_publisher_is_spared_only_while_others_are_much_faster(
     assert least <= download.peers["publisher"].received_bytes // PIECE <= most
 
 
-@pytest.mark.parametrize("failure", [Failure.TRUNCATED, Failure.CHUNKS_MISSING])
-def test_a_seeder_that_pads_its_responses_does_not_displace_the_publisher(failure: Failure) -> None:
+@pytest.mark.parametrize("failure", [RequestFailure.TRUNCATED, RequestFailure.CHUNKS_MISSING])
+def test_a_seeder_that_pads_its_responses_does_not_displace_the_publisher(failure: RequestFailure) -> None:
     download = scheduler(400)
     download.spare(lambda peer_id: peer_id == "publisher")
     for peer_id in ("publisher", "hostile"):

@@ -16,7 +16,7 @@ from swarm_simulation import Swarm
 
 from peer.bitfield import full_mask
 from peer.strategy import head_start
-from peer.strategy.events import Fault, PeerJoined, WaitReason
+from peer.strategy.events import Misbehavior, PeerJoined, WaitReason
 from peer.strategy.peer_list import FIRST_LEECHER_CONNECTIONS_MAX, LEECHER_CONNECTIONS_ACCEPTED_MAX
 
 MIB = 1 << 20
@@ -205,8 +205,8 @@ def test_peer_that_sends_corrupt_pieces_is_banned_by_each_receiver() -> None:
             assert peer.wrong_received <= 4, "it got requests after its first wrong piece"
             if peer.wrong_received:
                 assert "liar" in peer.download.peers.banned
-                assert [r.fault for r in peer.reports if r.peer_id == "liar"] == [Fault.BAD_PIECE]
-            assert not [r for r in peer.reports if r.peer_id != "liar" and r.fault is Fault.BAD_PIECE]
+                assert [r.fault for r in peer.reports if r.peer_id == "liar"] == [Misbehavior.BAD_PIECE]
+            assert not [r for r in peer.reports if r.peer_id != "liar" and r.fault is Misbehavior.BAD_PIECE]
     assert len(liar.sent) <= 4 * 10
 
 

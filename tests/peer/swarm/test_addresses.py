@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from peer.swarm.client import PeerClient, Request
+from peer.swarm.client import PeerClient, PeerRequest
 from peer.swarm.dialer import Dialer, Endpoint
 from testkit.logins import peer_id, peer_key
 from testkit.peers.devices import Devices
@@ -126,7 +126,7 @@ async def test_a_peer_is_reached_by_its_host_name(devices: Devices, tmp_path: Pa
     endpoint = Endpoint(ada.peer_id, (f"https://localhost:{ada.address.rpartition(':')[2]}",))
 
     client = PeerClient(Dialer(ben.internals.session.identity.client_context))
-    request = Request(HELLO_PATH, "", lambda answer: memoryview(bytearray(answer.length)))
+    request = PeerRequest(HELLO_PATH, "", lambda answer: memoryview(bytearray(answer.length)))
     assert (await client.request(endpoint, request)).status == 200
     await client.close()
 

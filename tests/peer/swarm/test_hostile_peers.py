@@ -13,7 +13,7 @@ import msgspec
 import pytest
 
 from peer.manifest import FileEntry, LinkEntry
-from peer.swarm.client import FetchError, PeerClient, Request
+from peer.swarm.client import FetchError, PeerClient, PeerRequest
 from peer.swarm.dialer import Dialer, Endpoint
 from peer.swarm.messages import FrameError, decode
 from testkit.files import corrupt, paths_below
@@ -187,7 +187,7 @@ async def test_a_malformed_response_is_an_error_or_has_the_requested_length(answ
     server = await asyncio.start_server(talk, "127.0.0.1", 0, ssl=peer_server_tls(peer_key("mal")))
     port = server.sockets[0].getsockname()[1]
     fetcher = PeerClient(Dialer(lambda: peer_client_tls(peer_key("ben"))))
-    request = Request("/", "t", lambda answer: memoryview(bytearray(3)))
+    request = PeerRequest("/", "t", lambda answer: memoryview(bytearray(3)))
     try:
         async with asyncio.timeout(HANG_SECONDS):
             said = await fetcher.request(Endpoint("p", (f"https://127.0.0.1:{port}",)), request)

@@ -13,8 +13,8 @@ from contextlib import suppress
 import pytest
 
 from peer.strategy.bandwidth import RateLimiter
-from peer.strategy.events import Failure
-from peer.swarm.client import FetchError, PeerClient, Request, Response
+from peer.strategy.events import RequestFailure
+from peer.swarm.client import FetchError, PeerClient, PeerRequest, Response
 from peer.swarm.dialer import Dialer, Endpoint
 from testkit.logins import peer_key
 from testkit.network.forgetful_proxy import forgetful_proxy
@@ -62,12 +62,12 @@ async def peer() -> AsyncIterator[tuple[Peer, PeerClient, Endpoint]]:
     server.close()
 
 
-def request_into(buffer: bytearray, *limiters: RateLimiter) -> Request:
+def request_into(buffer: bytearray, *limiters: RateLimiter) -> PeerRequest:
     def buffer_for(answer: Response) -> memoryview:
         assert (answer.piece, answer.length) == (7, len(BODY))
         return memoryview(buffer)
 
-    return Request("/", "t", buffer_for, limiters=limiters)
+    return PeerRequest("/", "t", buffer_for, limiters=limiters)
 
 
 async def test_the_body_arrives_in_the_buffer_and_the_connection_is_kept(
@@ -107,7 +107,7 @@ async def test_under_a_rate_limit_a_response_arrives_steadily(
     limit = RateLimiter(200_000)
     counts: list[int] = []
     buffer = bytearray(len(BODY))
-    request = Request(
+    request = PeerRequest(
         "/", "t", lambda answer: memoryview(buffer), on_received=counts.append, limiters=[limit]
     )
     await client.request(endpoint, request)
@@ -184,7 +184,7 @@ async def test_unacceptable_headers_are_rejected(
     server.answer = head + b"\r\n"
     with pytest.raises(FetchError) as raised:
         await client.request(endpoint, request_into(bytearray(len(BODY))))
-    assert raised.value.failure is Failure.MALFORMED
+    assert raised.value.failure is RequestFailure.MALFORMED
 
 
 async def test_an_aborted_request_is_not_sent_again(peer: tuple[Peer, PeerClient, Endpoint]) -> None:
@@ -207,7 +207,7 @@ async def test_closing_the_client_ends_a_body(peer: tuple[Peer, PeerClient, Endp
     await client.close()
     with pytest.raises(FetchError) as raised:
         await asking
-    assert raised.value.failure is Failure.DISCONNECTED
+    assert raised.value.failure is RequestFailure.DISCONNECTED
 
 
 async def test_a_redirect_is_not_followed(peer: tuple[Peer, PeerClient, Endpoint]) -> None:

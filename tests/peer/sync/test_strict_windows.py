@@ -8,7 +8,6 @@ from random import Random
 
 import pytest
 
-from peer.sync.status import public_reasons
 from testkit.files import arrives, names, paths_below, read, write
 from testkit.hostile_names import hostile_names
 from testkit.peers.devices import Device, Devices, fails, fast
@@ -155,12 +154,9 @@ async def unstorable_elsewhere(device: Device) -> dict[str, str]:
     }
 
 
-@pytest.mark.parametrize("is_release_1_1", [False, True])
 async def test_the_author_learns_of_a_name_that_a_member_cannot_store(
-    is_release_1_1: bool, devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    if is_release_1_1:
-        monkeypatch.delitem(public_reasons._REASONS, "unstorable")
     ana, ben, cho = [await devices.add(name) for name in ("ana", "ben", "cho")]
     anas = write(tmp_path / "linux/work", {"Nov: budget/a?.txt": "a", "plan.txt": "plan"})
     (anas / "link").symlink_to("plan.txt")
@@ -180,11 +176,10 @@ async def test_the_author_learns_of_a_name_that_a_member_cannot_store(
         lambda status: reasons["link"] in str(status.synced_folders),
     )
     assert not await unstorable_elsewhere(ben), "Ben's device names these paths itself"
-    if not is_release_1_1:
-        await eventually(
-            lambda: ana.call(lambda client: client.rollout("boats/work")),
-            lambda rollout: any("Windows cannot store" in device.reason for device in rollout.devices),
-        )
+    await eventually(
+        lambda: ana.call(lambda client: client.rollout("boats/work")),
+        lambda rollout: any("Windows cannot store" in device.reason for device in rollout.devices),
+    )
 
     (anas / "Nov: budget/a?.txt").rename(anas / "Nov: budget/a.txt")
     (anas / "Nov: budget").rename(anas / "Nov budget")

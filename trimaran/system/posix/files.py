@@ -16,7 +16,7 @@ from typing import BinaryIO, Final
 
 assert sys.platform != "win32"
 
-from trimaran.system._open_file import OpenFile
+from trimaran.system._open_file import Descriptor
 
 STDIN: Final = Path("/dev/stdin")
 STDOUT: Final = Path("/dev/stdout")
@@ -45,7 +45,7 @@ def open_regular_file(
     except OSError:
         os.close(descriptor)
         raise
-    return OpenFile(descriptor)
+    return Descriptor(descriptor)
 
 
 def open_for_reading(path: str | Path, *, folder: int | None = None) -> int:

@@ -16,7 +16,7 @@ assert sys.platform == "win32"
 
 from ctypes.wintypes import BOOL, DWORD, HANDLE, LPVOID
 
-from trimaran.system._open_file import OpenFile
+from trimaran.system._open_file import Descriptor
 from trimaran.system.windows import native, rules
 from trimaran.system.windows.entries import link_status
 
@@ -71,7 +71,7 @@ def _open(
 def open_regular_file(
     path: str, *, folder: int | None = None, follows_links: bool = True
 ) -> AbstractContextManager[int]:
-    return OpenFile(_open(path, folder, native.READ, follows_links=follows_links))
+    return Descriptor(_open(path, folder, native.READ, follows_links=follows_links))
 
 
 def open_for_reading(path: str | Path, *, folder: int | None = None) -> int:

@@ -21,7 +21,7 @@ app = App(name="device", help="List and remove the devices on which you are logg
 def list_devices(*, common: CommonOptions = DEFAULTS) -> None:
     """List your devices. Each home in which you have logged in counts as one.
 
-    A device's version is unknown until it has been online while all trackers run release 1.1 or later.
+    A device's version is the one with which it was last online.
 
     For example:
 

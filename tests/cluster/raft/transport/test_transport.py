@@ -400,7 +400,7 @@ async def test_invalid_greeting_closes_the_connection(world: World, frame: bytes
 async def test_invalid_frame_closes_only_the_senders_connection(world: World, frame: bytes) -> None:
     one, two = await world.pair()
     good = bytes(encode(probe(1)))
-    reader, writer = await greet(world, two, bytes(encode(Hello(1, CLUSTER, "n7", "n2", 5, []))))
+    reader, writer = await greet(world, two, bytes(encode(Hello(1, CLUSTER, "n7", "n2", 5, [], True))))
     size = struct.unpack(">I", await reader.readexactly(4))[0]
     assert decode_greeting(await reader.readexactly(size)).node_id == "n2"  # type: ignore[union-attr]
     writer.write(good)
@@ -452,7 +452,7 @@ async def test_thousand_idle_connections_do_not_block_members(world: World) -> N
 
 async def test_send_queue_of_a_slow_reader_is_bounded(world: World) -> None:
     two = await world.node("n2", queue_bytes_max=4 << 20)
-    _, writer = await greet(world, two, bytes(encode(Hello(1, CLUSTER, "n7", "n2", 5, []))))
+    _, writer = await greet(world, two, bytes(encode(Hello(1, CLUSTER, "n7", "n2", 5, [], True))))
     await until(lambda: two.transport.connected("n7"))
     message = AppendEntries(1, 1, 1, 1, [(bytes(1 << 20), 2, 1)], 0.0, 0.0)
     writer.transport.pause_reading()
