@@ -7,8 +7,6 @@ hooks: [docs/mkdocs_hooks.py]
 exclude_docs: |
   *.py
   __pycache__/
-# decisions/README.md lists the records.
-not_in_nav: decisions/*
 
 validation:
   omitted_files: warn
@@ -73,6 +71,7 @@ nav:
           - Install: guides/install.md
           - Windows: guides/windows.md
           - Tutorial: tutorial.md
+          - guides/upgrade.md
           - troubleshooting.md
       - Work with files:
           - guides/web-ui.md
@@ -80,17 +79,9 @@ nav:
           - guides/share.md
           - guides/replicas.md
           - guides/links.md
-          - guides/pipes.md
       - Manage your team:
-          - guides/members.md
-          - guides/devices.md
-          - guides/nat.md
-          - guides/upgrade.md
-          - guides/leave.md
-      - Concepts:
-          - concepts/peers.md
-          - concepts/trackers.md
-          - concepts/permissions.md
+          - guides/access.md
+          - guides/network.md
           - SECURITY.md
   - Operations:
       - Run trackers:
@@ -98,7 +89,6 @@ nav:
           - guides/containers.md
           - guides/monitoring.md
           - guides/backup.md
-          - guides/certificates.md
       - Ship models and builds:
           - guides/models.md
           - guides/fleets.md
@@ -110,35 +100,35 @@ nav:
           - reference/json.md
           - reference/exit-codes.md
       - Rules:
-          - reference/shares.md
           - reference/sync.md
           - reference/ignore.md
-          - reference/replicas.md
-          - reference/links.md
-          - reference/web-ui.md
+          - reference/permissions.md
           - reference/network.md
+          - reference/limits.md
+          - reference/tracker-settings.md
       - Python:
           - reference/python.md
           - reference/python-api.md
           - reference/python-results.md
           - reference/fsspec.md
-      - Trackers:
-          - reference/tracker-settings.md
-          - reference/limits.md
       - About:
           - glossary.md
           - benchmarks.md
           - CHANGELOG.md
   - Development:
-      - Design:
+      - Code and tests:
           - tour.md
           - ARCHITECTURE.md
-          - concepts/raft.md
-          - decisions/README.md
-      - Code and tests:
           - CONTRIBUTING.md
           - chaos_tests/README.md
           - reference/kill-points.md
+      - Design:
+          - design/raft.md
+          - design/access.md
+          - design/laptops.md
+          - design/sync.md
+          - design/storage.md
+          - design/daemon.md
       - Protocols:
           - reference/http.md
           - reference/problems.md

@@ -67,19 +67,12 @@ def update_summary(page: Path) -> None:
 
 def update(page: Path, benchmark: str) -> None:
     """Replace a benchmark's section of the page."""
-    lines = ["| Work | Measurement | Trimaran | Others | Goal | Result |", "|---|---|---|---|---|---|"]
-    runs: set[str] = set()
+    lines = ["| Work | Measurement | Trimaran | Others |", "|---|---|---|---|"]
     for scenario, title in TITLES[benchmark].items():
         if (saved := latest(benchmark, scenario)) is None:
-            lines.append(f"| {title} | | | | | not measured |")
-            continue
-        machine = saved["machine"]
-        runs.add(
-            f"{saved['at'][:10]} ({machine['cores']} cores, Python {machine['python']}, {saved['note']})"
-        )
-        lines += [table_row(title, row) for row in saved["rows"]]
-    if runs:
-        lines += ["", f"Measured on {' and '.join(sorted(runs))}."]
+            lines.append(f"| {title} | not measured | | |")
+        elif scenario not in DOWNLOADS:  # The summary has those.
+            lines += [table_row(title, row) for row in saved["rows"]]
     replace_section(page, benchmark, lines)
 
 
@@ -101,9 +94,7 @@ def table_row(title: str, row: Row) -> str:
     if row["note"]:
         ours += f" ({row['note']})"
     others = ", ".join(f"{name} {number(value)}" for name, value in row["others"].items())
-    goal = f"{'at least' if row['is_more_better'] else 'at most'} {number(row['goal'])}"
-    verdict = "met" if row["verdict"] == "met" else "**missed**"
-    return f"| {title} | {row['what']} | {ours} | {others} | {goal} | {verdict} |"
+    return f"| {title} | {row['what']} | {ours} | {others} |"
 
 
 def number(value: float) -> str:

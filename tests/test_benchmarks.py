@@ -56,9 +56,9 @@ def test_the_report_shows_the_latest_results(tmp_path: Path, monkeypatch: pytest
     report.update(page, "goals")
 
     text = page.read_text()
-    assert "| 5.5 | rsync 7.7 | at most 7.7 | met |" in text
+    assert text.count("5.5") == 1
     assert "| 10,000 files, 1 GB | **5.5**" in text
-    assert "| refused |  | at most 3 | **missed** |" in text
+    assert "| CPU seconds | refused |  |" in text
     assert "| not measured |" in text
     assert text.startswith("Before\n") and text.endswith("After\n") and "stale" not in text
     assert ">rsync<" in (tmp_path / report.PICTURE).read_text()

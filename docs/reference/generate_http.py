@@ -39,7 +39,7 @@ OpenAPI 3.1 description at `/openapi.json`.
 **Responses** always have the fields `node`, `leader`, `term` and `revision`. For a write, `revision` is that of the change.
 
 **Authentication** uses mutual TLS, so a load balancer must pass TCP through. A device presents its
-[login certificate](../decisions/login-keys.md), and an operator an operator's certificate. A script can use the login of a home:
+[login certificate](../design/access.md), and an operator an operator's certificate. A script can use the login of a home:
 
 ```sh
 curl --fail --cacert "$TRIMARAN_HOME/ca.pem" --cert "$TRIMARAN_HOME/login.pem" "$TRACKER/v1/logins/current"
@@ -58,12 +58,13 @@ linearizable, because they depend on the caller's current membership.
 
 **Positions.** A response to a device that is logged in has a `Trimaran-Position` header, and an event stream has comments that
 start with `position`. A client may send the latest value in the same header. If the trackers have lost that revision, they
-[begin an era](../decisions/tracker-rollback.md) or respond with `rolled-back`. The second number in the value is the lowest stamp
+[begin an era](../design/laptops.md) or respond with `rolled-back`. The second number in the value is the lowest stamp
 of a new version.
 
-**Versions.** Trimaran sends its release in a `Trimaran-Version` header, and a request without one counts as 1.0. Unknown
-headers and query parameters are ignored. An unknown path, method or field of a body is an error, which is `unsupported` if the
-header names a later release than the node's. Later releases may add fields and events to responses.
+**Versions.** Trimaran sends its release in a `Trimaran-Version` header, and other clients need not. A release that is too old gets
+`unsupported`. Release 1.0 sends no version, and is recognized by a position together with aiohttp's `User-Agent` and an `Accept` that
+ends in `, application/problem+json`. Unknown headers and query parameters are ignored. An unknown path, method or field of a body is an
+error, which is `unsupported` if the header names a later release than the node's. Later releases may add fields and events to responses.
 
 **Lists** are [paginated](#page), with at most 2,000 rows and about 1 MiB per page. While `next` is not empty, send it as `cursor`
 to any node. The pages are not a snapshot, but include every row that existed throughout. To keep a list current, watch from the

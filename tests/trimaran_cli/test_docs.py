@@ -8,12 +8,14 @@ from pathlib import Path
 
 import pytest
 
+from testkit.manual import documented_commands, parse_command
 from trimaran.client import Client
 from trimaran.errors import Exit
 from trimaran.rpc.method import RpcNamespace
 
 ROOT = Path(__file__).parents[2]
 GLOSSARY_ENTRIES_MAX = 45
+MANUAL_WORDS_MAX = 48_000
 
 
 def test_cli_reference_is_generated_from_the_code() -> None:
@@ -71,6 +73,28 @@ def test_files_and_names_of_the_code_in_documents_exist(page: Path) -> None:
             assert re.search(rf"^(class|def|async def) {name}\b", source, re.MULTILINE), (
                 f"{path} has no {name}"
             )
+
+
+@pytest.mark.parametrize("page", _pages(), ids=lambda page: str(page.relative_to(ROOT)))
+def test_the_commands_in_documents_are_valid(page: Path) -> None:
+    if page.name != "cli.md":  # That page has only usage lines.
+        for command in documented_commands(page.read_text(encoding="utf-8")):
+            parse_command(command)
+
+
+def test_the_manual_stays_short() -> None:
+    generated = ("cli.md", "http.md", "tracker-settings.md")
+    words = sum(
+        len(page.read_text(encoding="utf-8").split()) for page in _pages() if page.name not in generated
+    )
+    assert words <= MANUAL_WORDS_MAX
+
+
+def test_the_pages_that_the_code_names_exist() -> None:
+    packages = ("cluster", "peer", "state_machine", "trimaran", "trimaran_cli")
+    sources = [file.read_text(encoding="utf-8") for name in packages for file in (ROOT / name).rglob("*.py")]
+    named = {page for source in sources for page in re.findall(r"\bdocs/[\w/-]+\.md", source)}
+    assert named and {page for page in named if not (ROOT / page).exists()} == set()
 
 
 def test_make_targets_in_documents_exist() -> None:
