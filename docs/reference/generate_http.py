@@ -62,7 +62,7 @@ start with `position`. A client may send the latest value in the same header. If
 of a new version.
 
 **Versions.** Trimaran sends its release in a `Trimaran-Version` header, and other clients need not. A release that is too old gets
-`unsupported`. Release 1.0 sends no version, and is recognized by a position together with aiohttp's `User-Agent` and an `Accept` that
+`upgrade-needed`. Release 1.0 sends no version, and is recognized by a position together with aiohttp's `User-Agent` and an `Accept` that
 ends in `, application/problem+json`. Unknown headers and query parameters are ignored. An unknown path, method or field of a body is an
 error, which is `unsupported` if the header names a later release than the node's. Later releases may add fields and events to responses.
 
