@@ -50,7 +50,13 @@ from trimaran.stored_format import StoredFormat
 from trimaran.system import locks
 from trimaran.system.durable_files import write_durably
 from trimaran.system.entries import link_status, scan_folder
-from trimaran.system.files import create_file, disk_usage_bytes, open_for_update
+from trimaran.system.files import (
+    create_file,
+    disk_usage_bytes,
+    file_status,
+    open_for_update,
+    open_regular_file,
+)
 from trimaran.system.ownership import is_owned_by_user, is_trusted, reject_planted_path
 from trimaran.values import exact_pattern
 
@@ -74,13 +80,15 @@ UNKNOWN_PIN: Final = ""
 _ANY_SHARE: Final = SHARE_PREFIX + "[0-9a-f]" * 32
 
 
-def _read_format_number(root: Path) -> int | None:
+def _read_format_number(root: Path) -> int:
+    """Other users may be able to add files to the cache's directory, so a file of theirs is ignored."""
     try:
-        return int((root / FORMAT_FILE).read_bytes())
-    except FileNotFoundError:
-        return 1
+        with open_regular_file((root / FORMAT_FILE).as_posix(), follows_links=False) as descriptor:
+            status = file_status(descriptor)
+            is_genuine = status.st_uid == root.stat().st_uid or is_trusted(status, root)
+            return int(os.read(descriptor, 32)) if is_genuine else 1
     except OSError, ValueError:
-        return None
+        return 1
 
 
 # A cache may be read-only, as in an image, so it is never migrated: a release reads all earlier formats.

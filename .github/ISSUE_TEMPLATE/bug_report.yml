@@ -19,7 +19,6 @@ body:
       description: >-
         Run `trimaran report` on each affected device, and attach the files here. A report contains file names, user
         names and network addresses, but no keys, passwords, invites, links or file contents. You can read and edit it
-        first. For a tracker on a server, attach its log and the output of `trimaran tracker doctor DIR`. Release 1.0
-        has no such command, so paste the output of `trimaran status` instead.
+        first. For a tracker on a server, attach its log and the output of `trimaran tracker doctor DIR`.
     validations:
       required: true

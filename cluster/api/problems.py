@@ -223,8 +223,16 @@ UNSUPPORTED = ProblemType(
     "unsupported",
     501,
     "Not supported",
-    "The trackers or the client run a release that is too old for the request, or the relay is disabled.",
-    "Upgrade what the detail names.",
+    "This cluster does not support the request: it runs an older version, or its relay is disabled.",
+    "Upgrade the nodes, or see the detail.",
+)
+# With this status, a client tries the other nodes, which may still accept it during an upgrade.
+UPGRADE_NEEDED = ProblemType(
+    "upgrade-needed",
+    501,
+    "The client is too old",
+    "The client is a release of Trimaran that the trackers no longer accept.",
+    "Upgrade Trimaran on this device. Its files and its login stay.",
 )
 INTERNAL = ProblemType(
     "internal",

@@ -218,7 +218,7 @@ class TrackerPool:
         has_homes = bool(response.addresses) or any(node.addresses != [] for node in response.nodes)
         self._next_discovery_at = self._clock() + (HOME_LEARN_SECONDS if has_homes else LEARN_SECONDS)
         self.candidates.node_count = len(response.nodes)
-        # Supported nodes do not connect to an outdated one, so if that has a quorum, the cluster is outdated.
+        # An outdated node without a quorum serves nothing, and the others may have been upgraded.
         self._outdated_release = response.version if response.quorum and is_outdated(response.version) else ""
         urls = [*response.addresses, *(url for node in response.nodes for url in node.urls)]
         # A node in a home that has no quorum may know less than this client, and none tells everything to everyone.

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from peer.home.hold_store import SETTING_PREFIX
 from peer.home.holds import EARLIER, EARLIER_CHANGE, Hold, Holds
 from peer.home.records import WorkingCopy
-from peer.home.state_db import DISK_FULL_CODES
+from peer.home.state_db import DISK_FULL_CODES, damaged_error
 from peer.paths import path_in_share
 from trimaran.home import STATE_FILE
 from trimaran.stored_format import MigrationSteps
@@ -23,7 +23,10 @@ from trimaran.stored_format import MigrationSteps
 
 @contextmanager
 def _opened(home: Path) -> Iterator[sqlite3.Connection]:
-    """Open the home's database, which must be closed, for durable writes to its main file. Raises `OSError`."""
+    """Open the home's database, which must be closed, for durable writes to its main file.
+
+    Raises `OSError`, and `TrimaranError` if the database is damaged.
+    """
     file = home / STATE_FILE
     try:
         with closing(sqlite3.connect(file, isolation_level=None)) as connection:
@@ -34,6 +37,8 @@ def _opened(home: Path) -> Iterator[sqlite3.Connection]:
     except sqlite3.OperationalError as error:
         code = errno.ENOSPC if error.sqlite_errorcode in DISK_FULL_CODES else errno.EIO
         raise OSError(code, str(error), file.as_posix()) from error
+    except (sqlite3.DatabaseError, msgspec.DecodeError) as error:
+        raise damaged_error(file, error) from error
 
 
 def write_format_number(home: Path, number: int) -> None:

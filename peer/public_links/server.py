@@ -51,6 +51,7 @@ from peer.swarm.swarm import Swarms
 from peer.tracker.local_addresses import LocalAddresses
 from trimaran.errors import TrimaranError, UsageError
 from trimaran.hints import command_line
+from trimaran.network.abort import buffered_bytes
 from trimaran.network.addresses import is_loopback, join_host_port
 from trimaran.network.http_server import SERVER_NAME, Slots
 from trimaran.tasks import KeyedLocks, cancel_and_wait, finish_even_if_cancelled
@@ -61,6 +62,7 @@ log = logging.getLogger("trimaran.peer.public_links")
 DOWNLOADS_MAX: Final = 128
 BLOCK_BYTES: Final = 1 << 20  # The size of one disk read.
 WRITE_SECONDS_MAX: Final = 60.0  # A client that stops reading for this long is disconnected.
+FLUSH_POLL_SECONDS: Final = 0.01
 IDLE_SECONDS_MAX: Final = 30.0
 RETRY_SECONDS: Final = 5.0  # The delay after a failed attempt to listen.
 CERTIFICATE_SECONDS: Final = 3600.0  # How often the TLS certificate is reloaded.
@@ -120,7 +122,7 @@ class PublicLinkServer:
         address = self._links.address
         host, _, port = address.listen.rpartition(":")
         tls = await asyncio.to_thread(_tls_context, address) if address.certificate or address.key else None
-        count = min(DOWNLOADS_MAX, connections_max() // 2)
+        count = min(DOWNLOADS_MAX, connections_max() // 4)
         http = PeerListener(
             self._handle,
             Slots(count, count, count),  # All downloads may begin at the same moment.
@@ -287,8 +289,6 @@ class PublicLinkServer:
         transport = request.transport
         if transport is None or transport.is_closing():
             return response
-        # The download keeps its slot until the kernel has all of it, because an idle connection may be evicted.
-        transport.set_write_buffer_limits(high=1)
         self._transfers[transport] = link
         try:
             if not await self._send_bytes(request, response, link, group, entry, part):
@@ -347,6 +347,9 @@ class PublicLinkServer:
         await response.prepare(request)  # This does nothing unless the file is empty.
         async with asyncio.timeout(WRITE_SECONDS_MAX):
             await response.write_eof()
+            # The download keeps its slot until the kernel has all of it, because an idle connection may be evicted.
+            while request.transport is not None and buffered_bytes(request.transport):  # noqa: ASYNC110 - no event
+                await asyncio.sleep(FLUSH_POLL_SECONDS)
         return True
 
 

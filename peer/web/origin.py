@@ -21,7 +21,7 @@ from typing import Final
 from aiohttp import web
 
 from trimaran.errors import ConflictError
-from trimaran.network.http_server import LimitedServer, Slots
+from trimaran.network.http_server import HttpConnection, LimitedServer, Slots
 from trimaran.system import desktop
 
 log = logging.getLogger("trimaran.peer.web")
@@ -30,6 +30,15 @@ log = logging.getLogger("trimaran.peer.web")
 CONNECTIONS_MAX: Final = 96
 _PENDING_MAX: Final = 32
 _EPHEMERAL_ATTEMPTS: Final = 10  # The port that the OS picks for IPv4 may be in use for IPv6.
+
+
+class _LoopbackServer(LimitedServer):
+    """Counts all clients as one network, because a local user can choose any loopback address."""
+
+    def __call__(self) -> HttpConnection:
+        connection = super().__call__()
+        connection.network = "loopback"
+        return connection
 
 
 def new_hostname() -> str:
@@ -48,7 +57,7 @@ async def serving(
     runner = web.AppRunner(app)
     await runner.setup()
     assert runner.server is not None
-    server = LimitedServer(
+    server = _LoopbackServer(
         runner.server.request_handler,
         Slots(_PENDING_MAX, CONNECTIONS_MAX, CONNECTIONS_MAX),
         log,

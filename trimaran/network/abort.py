@@ -23,6 +23,13 @@ def keep_abortable(transport: asyncio.BaseTransport) -> None:
         _tcp_transports[transport] = weakref.ref(tls._transport)
 
 
+def buffered_bytes(transport: asyncio.WriteTransport) -> int:
+    """Return how much `abort` would discard. A TLS transport does not count what waits in its TCP transport."""
+    reference = _tcp_transports.get(transport)
+    tcp = reference() if reference else None
+    return transport.get_write_buffer_size() + (tcp.get_write_buffer_size() if tcp else 0)
+
+
 def abort(transport: asyncio.WriteTransport) -> None:
     """Close the connection without flushing its buffer. Does nothing if the connection is already lost."""
     reference = _tcp_transports.pop(transport, None)

@@ -278,6 +278,17 @@ async def test_a_cache_of_a_later_format_is_refused_and_left_unchanged(
     assert await cached(ana, "boats/model@1") == directory and read(directory) == {"weights": b"1"}
 
 
+@needs_root
+@pytest.mark.parametrize("plant", [os.mkfifo, lambda path: path.write_text("99")], ids=["pipe", "number"])
+async def test_another_users_format_file_is_ignored(devices: Devices, tmp_path: Path, plant) -> None:
+    ana, root = await devices.add("ana"), write(tmp_path / "cache")
+    await ana.share(write(tmp_path / "model", weights="1"))
+    use_cache(root, ana)
+    plant(root / version_cache.FORMAT_FILE)
+    os.chown(root / version_cache.FORMAT_FILE, NOBODY, NOBODY)
+    assert read(await cached(ana, "boats/model")) == {"weights": b"1"}
+
+
 async def test_a_cluster_cannot_claim_the_pin_of_another(devices: Devices, tmp_path: Path) -> None:
     ana = await devices.add("ana")
     other = parse_config(

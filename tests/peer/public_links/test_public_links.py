@@ -59,6 +59,16 @@ async def ana(devices: Devices) -> Device:
     return ana
 
 
+def self_signed() -> tuple[bytes, bytes]:
+    key, name = ec.generate_private_key(ec.SECP256R1()), x509.Name.from_rfc4514_string("CN=links.example")
+    now = datetime.now(UTC)
+    builder = x509.CertificateBuilder(name, name, key.public_key(), 1, now, now + timedelta(days=1))
+    return (
+        builder.sign(key, hashes.SHA256()).public_bytes(Encoding.PEM),
+        key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()),
+    )
+
+
 async def share_and_link(
     device: Device, folder: Path, size_bytes: int = 700_001, name: str = NAME
 ) -> tuple[bytes, PublicLinkInfo]:
@@ -177,15 +187,28 @@ async def link_to_folder(device: Device, folder: Path) -> PublicLinkInfo:
 
 
 @pytest.mark.slow
-async def test_128_downloads_run_at_once_and_the_next_is_refused(ana: Device, tmp_path: Path) -> None:
-    content, link = await share_and_link(ana, tmp_path, 1 << 20)  # This is more than the kernel buffers.
+@pytest.mark.parametrize("scheme", ["http", "https"])
+async def test_128_downloads_run_at_once_and_the_next_is_refused(
+    devices: Devices, tmp_path: Path, scheme: str
+) -> None:
+    (port,), address, tls = free_ports(1), LOOPBACK, None
+    if scheme == "https":
+        (certificate := tmp_path / "cert.pem").write_bytes(b"".join(self_signed()))
+        address = PublicLinkAddress(
+            listen=f"127.0.0.1:{port}", url=f"https://127.0.0.1:{port}", certificate=str(certificate)
+        )
+        tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        tls.check_hostname, tls.verify_mode = False, ssl.CERT_NONE
+    ana = await devices.add("ana", public_links=address)
+    await ana.configure_group(public_links=True)
+    content, link = await share_and_link(ana, tmp_path, 1 << 20)
     url = URL(link.url, encoded=True)
 
     async def begin() -> tuple[bytes, asyncio.StreamReader, asyncio.StreamWriter]:
         opened = socket.socket()
-        opened.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 17)  # A download stalls until it is read.
+        opened.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 16)  # A download stalls until it is read.
         opened.connect((url.host, url.port))
-        reader, writer = await asyncio.open_connection(sock=opened)
+        reader, writer = await asyncio.open_connection(sock=opened, ssl=tls, server_hostname=tls and "")
         writer.write(f"GET {url.raw_path} HTTP/1.1\r\nHost: peer\r\n\r\n".encode())
         return await reader.readuntil(b"\r\n\r\n"), reader, writer
 
@@ -395,15 +418,6 @@ async def test_a_link_to_a_downloaded_file_keeps_its_version_until_that_leaves_t
 async def test_a_renewed_certificate_is_used_only_once_its_key_matches(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def self_signed() -> tuple[bytes, bytes]:
-        key, name = ec.generate_private_key(ec.SECP256R1()), x509.Name.from_rfc4514_string("CN=links.example")
-        now = datetime.now(UTC)
-        builder = x509.CertificateBuilder(name, name, key.public_key(), 1, now, now + timedelta(days=1))
-        return (
-            builder.sign(key, hashes.SHA256()).public_bytes(Encoding.PEM),
-            key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()),
-        )
-
     async def served_certificate() -> bytes:
         return (await asyncio.to_thread(ssl.get_server_certificate, ("127.0.0.1", port))).encode()
 

@@ -16,7 +16,7 @@ from typing import BinaryIO, Final
 
 assert sys.platform != "win32"
 
-from trimaran.system._open_file import Descriptor
+from trimaran.system._descriptor import Descriptor
 
 STDIN: Final = Path("/dev/stdin")
 STDOUT: Final = Path("/dev/stdout")

@@ -16,6 +16,8 @@ from typing import TYPE_CHECKING, Final, NoReturn
 
 assert sys.platform != "win32"
 
+from trimaran.system.forks import fork_lock
+
 if TYPE_CHECKING:
     from trimaran.system._event_loop import EventLoop
 
@@ -27,7 +29,8 @@ _STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
 
 
 def is_running(pid: int) -> bool:
-    import psutil  # noqa: PLC0415 - most commands never need it
+    with fork_lock:
+        import psutil  # noqa: PLC0415 - most commands never need it
 
     try:
         return psutil.Process(pid).status() != psutil.STATUS_ZOMBIE
@@ -71,7 +74,8 @@ def has_open_file(pid: int, file: Path) -> bool:
 
 
 def is_open_for_writing(path: str) -> bool:
-    import psutil  # noqa: PLC0415 - most commands never need it
+    with fork_lock:
+        import psutil  # noqa: PLC0415 - most commands never need it
 
     if sys.platform != "linux":  # The access mode is unknown, so any other process that has the file counts.
         return any(Path(path) in _open_files(pid) for pid in psutil.pids() if pid != os.getpid())
@@ -90,7 +94,8 @@ def _open_files(pid: int) -> list[Path]:
         with suppress(OSError):
             return list(Path(f"/proc/{pid}/fd").iterdir())
         return []
-    import psutil  # noqa: PLC0415 - most commands never need it
+    with fork_lock:
+        import psutil  # noqa: PLC0415 - most commands never need it
 
     try:
         return [Path(file.path) for file in psutil.Process(pid).open_files()]

@@ -16,7 +16,7 @@ assert sys.platform == "win32"
 
 from ctypes.wintypes import BOOL, DWORD, HANDLE, LPVOID
 
-from trimaran.system._open_file import Descriptor
+from trimaran.system._descriptor import Descriptor
 from trimaran.system.windows import native, rules
 from trimaran.system.windows.entries import link_status
 
