@@ -226,10 +226,10 @@ UNSUPPORTED = ProblemType(
     "This cluster does not support the request: it runs an older version, or its relay is disabled.",
     "Upgrade the nodes, or see the detail.",
 )
-# With this status, a client tries the other nodes, which may still accept it during an upgrade.
+# After a 5xx status, a client would try the other nodes, and could report the lost quorum of an outdated one instead.
 UPGRADE_NEEDED = ProblemType(
     "upgrade-needed",
-    501,
+    400,
     "The client is too old",
     "The client is a release of Trimaran that the trackers no longer accept.",
     "Upgrade Trimaran on this device. Its files and its login stay.",

@@ -67,7 +67,7 @@ _WORDINGS: Final[dict[str, _Wording]] = {
     ),
     Fault.TRACKER_FORMER_CA: _Wording("missed a change of the team's keys", f"replace it: {REPLACEMENT}"),
     Fault.TRACKER_OUTDATED: _Wording(
-        f"cannot work with a release of Trimaran before {OLDEST_RELEASE}", "upgrade Trimaran there"
+        f"must be upgraded to Trimaran {OLDEST_RELEASE} or later", "upgrade Trimaran there"
     ),
     Fault.TRACKER_CLONED: _Wording(
         "ran twice with the same data", "stop one of the two copies", is_working=True
@@ -197,7 +197,9 @@ def _fault_code(node: NodeStatus, status: ClusterStatus) -> str:
     if node.reason in _CODE_BY_REASON:
         return _CODE_BY_REASON[node.reason]
     if node.reason == Unready.NO_QUORUM:
-        return Fault.TRACKER_CUT_OFF if status.quorum else ""
+        # A node refuses outdated ones, which is no fault of its network.
+        is_refusing = any(is_outdated(other.version or "") for other in status.nodes)
+        return Fault.TRACKER_CUT_OFF if status.quorum and not is_refusing else ""
     if node.reason:
         return (
             Fault.TRACKER_CLOCK if abs(node.clock_ahead_ms) > CLOCK_ERROR_MS_MAX else Fault.TRACKER_NOT_READY

@@ -53,7 +53,7 @@ class Operator:
             if line.startswith("# on "):
                 on = line.removeprefix("# on ")
                 continue
-            for host in self._hosts.values() if on == "each host" else [self._hosts[on]]:
+            for host in self._hosts.values() if on.startswith("each ") else [self._hosts[on]]:
                 self._run(host, line)
 
     def _run(self, host: _Host, line: str) -> None:

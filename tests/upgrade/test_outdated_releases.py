@@ -25,7 +25,7 @@ def test_each_outdated_part_is_named_and_all_data_survives_the_upgrade(
     with running_team(tmp_path, outdated, has_servers=has_servers) as team:
         ana, ben, robot = team.members
         robot.upgrade(current)
-        robot.assert_is_refused(f"a release of Trimaran before {OLDEST_RELEASE}", "upgrade Trimaran")
+        robot.assert_is_refused(f"must be upgraded to Trimaran {OLDEST_RELEASE}", "upgrade Trimaran")
         assert [problem["code"] for problem in robot.answer("status")["problems"]] == ["tracker-outdated"]
 
         if has_servers:
@@ -35,18 +35,19 @@ def test_each_outdated_part_is_named_and_all_data_survives_the_upgrade(
             for server in (first, second):
                 wait_for("the refusal", server.process.output, lambda log: refusal in log)
             problems = orjson.loads(robot.run("cluster", "status").stdout)["problems"]
-            assert {problem["code"]: problem["trackers"] for problem in problems}["tracker-outdated"] == [
-                "n2",
-                "n3",
+            assert [(problem["code"], problem["trackers"]) for problem in problems] == [
+                ("tracker-outdated", ["n2", "n3"])
             ]
-        for process in [*team.servers[1:], ana]:
-            process.upgrade(current)
+            second.upgrade(current)
+        else:
+            ana.upgrade(current)
 
         (ben.work / "meanwhile.txt").write_text("kept")
         minor_release = outdated.version.rpartition(".")[0]
         ben.assert_is_refused(f"This device runs Trimaran {minor_release}", "Upgrade Trimaran on this device")
         assert "Upgrade Trimaran" in ben.run("ls", "crew").stderr
-        ben.upgrade(current)
+        for process in [team.servers[2], ana, ben] if has_servers else [ben]:
+            process.upgrade(current)
         robot.wait_for_file("meanwhile.txt", "kept")
         team.exchange_files()
         team.administer()

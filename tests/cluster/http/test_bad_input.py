@@ -469,7 +469,7 @@ async def test_only_a_release_before_the_oldest_is_refused(
 ) -> None:
     for method, body in (("GET", None), ("POST", {"name": "ships"})):
         reply = await trackers.call(method, GROUPS, body=body, login=trackers.anna, headers=headers)
-        assert reply.status == (501 if is_refused else 200)
+        assert reply.status == (400 if is_refused else 200)
     assert ("ships" in trackers[0].machine.state.groups) != is_refused
     assert (await trackers.call("GET", "/v1/status", headers=headers)).status == 200
 
