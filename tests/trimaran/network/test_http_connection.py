@@ -53,7 +53,9 @@ async def client() -> AsyncIterator[Client]:
 async def connected(handle: Callable[[web.BaseRequest], Awaitable[web.Response]]) -> AsyncIterator[Client]:
     http = web.Server(handle, handler_cancellation=True, logger=server_log("test"))
     loop = asyncio.get_running_loop()
-    async with await loop.create_server(lambda: BoundedConnection(http), "127.0.0.1", 0) as server:
+    async with await loop.create_server(
+        lambda: BoundedConnection(http, allows_pipelining=True), "127.0.0.1", 0
+    ) as server:
         reader, writer = await asyncio.open_connection(*server.sockets[0].getsockname())
         yield reader, writer
         writer.transport.abort()
@@ -107,7 +109,7 @@ async def test_malformed_requests_are_freed_without_the_garbage_collector(client
 
 async def test_a_closing_tls_connection_with_an_unread_response_can_be_evicted(tmp_path: Path) -> None:
     credentials = Credentials(tmp_path, ClusterAuthority.make("c1"), "n1", "")
-    connection = BoundedConnection(web.Server(lambda request: asyncio.Future()))
+    connection = BoundedConnection(web.Server(lambda request: asyncio.Future()), allows_pipelining=True)
     accepted, remote = socket.socketpair()
     (transport, _), client = await asyncio.gather(
         asyncio.get_running_loop().connect_accepted_socket(
