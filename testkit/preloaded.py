@@ -8,6 +8,7 @@ import random
 import ssl
 
 import trimaran_cli
+from trimaran.text_files import decode_text
 from trimaran_cli.cli.command_tree import COMMANDS, build_app
 
 gc.set_threshold(50_000)  # The installed command does the same.
@@ -27,6 +28,7 @@ for commands in COMMANDS.values():
         if parser.default_command is not None:
             parser.assemble_argument_collection()
 ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+decode_text(b"chardet loads its models on first use")
 # Each process must draw its own jitter, and Python reseeds only the global generator after a fork.
 for candidate in gc.get_objects():
     if type(candidate) is random.Random:

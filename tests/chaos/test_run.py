@@ -44,11 +44,11 @@ async def test_an_aborted_run_reports_no_lost_write(tmp_path: Path, monkeypatch:
     assert sum(operation.end == "ok" for operation in history.operations) > 20
 
 
+@pytest.mark.long
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize(
     ("corrections_off", "expected"), [("give_way", "violated"), ("", "held")], ids=["off", "on"]
 )
-@pytest.mark.ci_cases("off")
 async def test_the_health_checker_fails_unless_a_tracker_with_a_frozen_disk_gives_way(
     tmp_path: Path, corrections_off: str, expected: str
 ) -> None:

@@ -85,7 +85,7 @@ def cached_content(member: Member, reference: str) -> bytes:
     return (Path(directory) / "model.bin").read_bytes()
 
 
-@pytest.mark.ci_cases(f"{LATEST_RELEASE}-one laptop")
+@pytest.mark.long
 @pytest.mark.parametrize("layout", ["one laptop", "three laptops", "servers"])
 def test_a_team_goes_back_works_and_upgrades_again(
     tmp_path: Path, supported: Installation, current: Installation, layout: str

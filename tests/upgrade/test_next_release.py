@@ -100,6 +100,7 @@ def test_migrations_survive_a_kill_at_each_step(
     assert (ana.directory / "exported").read_text() == "monday"
 
 
+@pytest.mark.long
 def test_a_mixed_team_tolerates_additions_and_waits_at_a_later_manifest(
     tmp_path: Path, current: Installation, later: Installation
 ) -> None:
@@ -143,6 +144,7 @@ def test_a_mixed_team_tolerates_additions_and_waits_at_a_later_manifest(
         assert not (robot.work / "reply.txt").exists()
 
 
+@pytest.mark.long
 def test_this_release_says_so_when_later_trackers_refuse_it(tmp_path: Path, current: Installation) -> None:
     patches = [
         Patch("trimaran/version.py", f'"{__version__}"', f'"{NEXT_VERSION}"'),

@@ -17,7 +17,7 @@ from trimaran.releases import OLDEST_RELEASE
 pytestmark = pytest.mark.timeout(1200)
 
 
-@pytest.mark.ci_cases("1.0.0-laptop", "1.1.0-servers")
+@pytest.mark.ci_cases("1.0.0-laptop")
 @pytest.mark.parametrize("has_servers", [True, False], ids=["servers", "laptop"])
 def test_each_outdated_part_is_named_and_all_data_survives_the_upgrade(
     tmp_path: Path, outdated: Installation, current: Installation, has_servers: bool

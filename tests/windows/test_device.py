@@ -161,6 +161,7 @@ os.unlink('doc5.txt'); os.rename('sub', 'moved')
     until_equal(anas, wins)
 
 
+@pytest.mark.long
 def test_an_open_file_is_named_and_blocks_no_other(team: Team) -> None:
     anas, wins = team.synced("office", {"open.doc": "first", "other.doc": "first"})
     with team.holding_open(wins / "open.doc"):
@@ -369,6 +370,7 @@ def test_two_thousand_files_and_long_paths_sync_both_ways(team: Team) -> None:
     assert len(read(anas)) == 2001
 
 
+@pytest.mark.long
 async def test_a_team_starts_on_windows_in_the_web_ui(team: Team, tmp_path: Path) -> None:
     win = team.win
     founder = ("--home", "founder")
@@ -421,6 +423,7 @@ def test_the_menu_works_and_other_features_have_a_clear_error(team: Team) -> Non
     assert team.win.answer("report", "--output", "report.txt")
 
 
+@pytest.mark.long
 def test_an_upgrade_that_cannot_move_the_old_program_starts_it_again(team: Team) -> None:
     win = team.win
     anas, wins = team.synced("in-use", {"file": "first"})
@@ -436,6 +439,7 @@ def test_an_upgrade_that_cannot_move_the_old_program_starts_it_again(team: Team)
     until_equal(anas, wins)  # No command has run since.
 
 
+@pytest.mark.long
 def test_an_interrupted_upgrade_keeps_the_old_program_and_can_be_repeated(team: Team) -> None:
     win = team.win
     win.answer("start")

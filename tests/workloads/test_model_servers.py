@@ -45,6 +45,7 @@ def start_server(device: Device, shared: str) -> Process:
     return server
 
 
+@pytest.mark.long
 def test_the_daemon_serves_while_a_program_runs_and_then_exits(deployment: Deployment) -> None:
     ana, one, two = deployment.owner, deployment.add_server("one"), deployment.add_server("two")
     ana.share(write_files(ana.folder / "model", {"weights": "first"}))

@@ -83,6 +83,7 @@ def turn_off_dht(laptop: Laptop) -> None:
     laptop.answer("config", "dht_discovery", "false")
 
 
+@pytest.mark.long
 def test_members_find_the_only_tracker_at_its_new_address_and_a_removed_one_does_not(
     internet: Internet,
 ) -> None:

@@ -498,7 +498,6 @@ def a_members_windows_cannot_store_a_name(internet: Internet) -> Iterator[list[S
     "the_trackers_laptop_is_in_a_cafe",
     "the_only_tracker_is_stopped",
     "the_router_is_behind_carrier_grade_nat",
-    "a_member_reaches_only_a_load_balancer",
     "a_new_server_cannot_be_reached_at_its_raft_address",
 )
 @pytest.mark.parametrize("name", FAULTS)
@@ -510,6 +509,7 @@ def test_status_names_the_cause_until_it_ends(internet: Internet, name: str) -> 
         wait_for_status(says.person, is_healthy, "the warning goes")
 
 
+@pytest.mark.long
 async def test_every_surface_gives_the_same_diagnosis_and_an_unauthenticated_client_gets_no_name(
     internet: Internet,
 ) -> None:

@@ -117,6 +117,7 @@ async def exchange_edits(folders: dict[Laptop, Path], *laptops: Laptop) -> None:
     )
 
 
+@pytest.mark.long
 @pytest.mark.timeout(900)
 async def test_three_homes_form_a_cluster_and_one_laptop_travels(internet: Internet) -> None:
     team = LaptopTeam(internet)

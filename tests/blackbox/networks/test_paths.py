@@ -207,6 +207,7 @@ def test_neighbours_connect_directly_in_spite_of_an_advertised_address_and_a_vpn
     assert best_path(ana, ben) == "direct"
 
 
+@pytest.mark.long
 def test_a_path_that_stalls_after_the_handshake_yields_to_the_relay(internet: Internet) -> None:
     team = RemoteTeam(internet)
     router = internet.router()

@@ -55,6 +55,7 @@ def test_three_homes_sync_from_a_cafe_and_lock_out_a_stolen_laptop(internet: Int
     team.check_sync(ana, ben)
 
 
+@pytest.mark.long
 def test_a_device_offers_a_tracker_from_a_cafe_and_stops_it_again(internet: Internet) -> None:
     team = LaptopTeam(internet)
     router = internet.upnp_router()

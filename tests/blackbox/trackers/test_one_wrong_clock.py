@@ -14,6 +14,7 @@ pytestmark = pytest.mark.slow
 FAKETIME = next(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"), None)
 
 
+@pytest.mark.long
 @pytest.mark.skipif(FAKETIME is None, reason="libfaketime is not installed (Debian: faketime)")
 @pytest.mark.parametrize(
     "offsets", [["+2y"], pytest.param(["+5m", "-3h", "+2y", "-2y"], marks=pytest.mark.long)], ids=",".join

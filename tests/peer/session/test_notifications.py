@@ -182,6 +182,7 @@ async def test_a_request_that_is_accepted_while_the_device_is_off_is_reported(
     await desktop.until_shown("Your request to join club was accepted.")
 
 
+@pytest.mark.long
 async def test_stuck_sync_is_reported_once_the_desktop_is_ready(
     desktop: Desktop, devices: Devices, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

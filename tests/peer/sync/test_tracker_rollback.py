@@ -132,6 +132,7 @@ async def test_a_command_succeeds_if_the_tracker_restarts_while_it_prepares_a_ve
     assert (await ana.call(lambda client: client.status())).rollback_warning is None
 
 
+@pytest.mark.long
 async def test_a_logout_discards_a_false_position(devices: Devices) -> None:
     ana = await start_owner(devices)
     # A stolen tracker can send any position.

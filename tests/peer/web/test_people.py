@@ -150,6 +150,7 @@ async def test_an_owner_manages_a_group_in_the_web_ui(browser: Browser, tmp_path
         await asyncio.gather(*(asyncio.to_thread(person.run, "stop") for person in people))
 
 
+@pytest.mark.long
 async def test_controls_depend_on_the_role_and_redundancy_tracks_the_replicas(
     devices: Devices, browser: Browser, tmp_path: Path, home_folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

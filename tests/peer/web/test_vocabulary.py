@@ -60,6 +60,7 @@ async def look_at_dialog(page: Any, button: str, text: str) -> None:
     await click(page, "Close")
 
 
+@pytest.mark.long
 async def test_a_newcomer_meets_no_technical_terms(browser: Browser, tmp_path: Path) -> None:
     ana, ben = (
         Person(

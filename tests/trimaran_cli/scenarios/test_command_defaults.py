@@ -59,7 +59,7 @@ def test_several_paths_go_to_the_only_group(
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("version", "is_replaced"), [("0.9.0", True), ("9.0.0", False)])
+@pytest.mark.parametrize(("version", "is_replaced"), [("1.2.0", True), ("9.0.0", False)])
 def test_any_command_replaces_an_older_daemon_and_is_refused_by_a_newer_one(
     person: Callable[[str], Person], tmp_path: Path, version: str, is_replaced: bool
 ) -> None:
@@ -72,8 +72,9 @@ def test_any_command_replaces_an_older_daemon_and_is_refused_by_a_newer_one(
         "start", "--name", "dan", "--listen", "0.0.0.0:0", "--base-port", str(free_base_port(1))
     )
     if not is_replaced:
-        code, message = current.rejection("ls")
-        assert code == 5 and "Upgrade the trimaran package of this program or command to 9.0.0" in message
+        refused = current.run("ls")
+        assert refused.returncode == 5
+        assert "Upgrade the trimaran package of this program or command to 9.0.0" in refused.stderr
     status = (current if is_replaced else other).answer("status")
     assert status["pid"] is not None
     assert (status["pid"] != before["pid"]) == is_replaced

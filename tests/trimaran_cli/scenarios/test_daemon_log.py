@@ -150,7 +150,7 @@ def test_a_large_batch_is_summarized(team: Team, count: int) -> None:
         assert len(log_of(person)) < count * 50  # That is 1 MB for 20,000 files.
 
 
-@pytest.mark.ci_cases("400")
+@pytest.mark.long
 @pytest.mark.parametrize("count", [400, 2_000])
 def test_the_routine_lines_of_many_small_shares_are_limited(team: Team, count: int) -> None:
     ana, ben = team

@@ -82,6 +82,7 @@ def addresses_in(made: dict[str, str]) -> list[str]:
     ]
 
 
+@pytest.mark.long
 def test_members_find_the_laptop_again(people: list[Person], tmp_path: Path) -> None:
     ana, ben, cho, _ = people
     clock = wall_clock.WallClock(wall_clock.build(tmp_path), tmp_path / "clock")

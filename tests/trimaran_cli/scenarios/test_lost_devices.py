@@ -57,6 +57,7 @@ def assert_evicted(lost: Person, *remaining: Person) -> None:
     assert len(remaining[0].answer("cluster", "status")["nodes"]) == len(remaining)
 
 
+@pytest.mark.long
 def test_an_own_device_that_was_already_removed(studio: list[Person]) -> None:
     desktop, laptop, nas, spare, _ = studio
     add_tracker(desktop, laptop)
@@ -123,6 +124,7 @@ def test_a_device_of_a_disabled_user(studio: list[Person]) -> None:
     assert [listed["name"] for listed in spare.answer("device", "list")] == ["spare"]
 
 
+@pytest.mark.long
 def test_the_warning_names_other_accounts_with_new_devices(studio: list[Person]) -> None:
     desktop, laptop, _, spare, other = studio
     desktop.answer("group", "create", "crew")

@@ -112,6 +112,7 @@ def test_the_report_goes_to_the_home_and_never_to_the_current_directory(
     assert report.read_text().startswith("Trimaran report")
 
 
+@pytest.mark.long
 def test_a_server_takes_over_a_tracker(in_container: ContainerFactory) -> None:
     laptop, server = in_container("laptop"), in_container("server")
     (port,) = free_ports(1)

@@ -30,6 +30,7 @@ def follow_hint(person: Person, sentence: str) -> None:
     assert done.returncode == 0, done.stderr
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_three_devices_tolerate_the_loss_of_any_one(person: Callable[[str], Person], tmp_path: Path) -> None:
     ana, ben, cho, dan = people = [person(name) for name in ("ana", "ben", "cho", "dan")]

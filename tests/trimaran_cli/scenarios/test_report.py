@@ -137,6 +137,7 @@ def test_the_report_has_no_credential(tmp_path: Path) -> None:
         assert expected in report
 
 
+@pytest.mark.long
 def test_the_report_of_a_stopped_daemon_leaves_it_stopped(user: Person) -> None:
     user.answer("stop")
     report = report_of(user)
@@ -144,6 +145,7 @@ def test_the_report_of_a_stopped_daemon_leaves_it_stopped(user: Person) -> None:
     assert lock_holder(user.home) is None
 
 
+@pytest.mark.long
 def test_the_report_of_a_hung_daemon_has_its_log(user: Person) -> None:
     pid = user.answer("status")["pid"]
     os.kill(pid, signal.SIGSTOP)

@@ -87,6 +87,7 @@ def change_of_address() -> tuple[str, ...]:
     return "config", "listen", f"127.0.0.1:{free_ports(1)[0]}"
 
 
+@pytest.mark.long
 def test_a_stuck_restart_replaces_the_daemon_once_and_is_then_named(faulty: Person, tmp_path: Path) -> None:
     first_pid = pid_of(faulty)
     (tmp_path / "stuck").touch()

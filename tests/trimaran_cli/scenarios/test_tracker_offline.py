@@ -19,6 +19,7 @@ pytestmark = pytest.mark.slow
 HOUR = 3600
 
 
+@pytest.mark.long
 def test_members_keep_exchanging_files_for_three_days(
     person: Callable[[str], Person], tmp_path: Path
 ) -> None:
