@@ -11,6 +11,7 @@ what to install.
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
@@ -20,7 +21,7 @@ from typing import Final
 from trimaran import version
 from trimaran.errors import UsageError
 from trimaran.releases import is_later, release_of
-from trimaran.system.files import create_file
+from trimaran.system.files import create_file, open_regular_file
 
 RELEASE_FILE: Final = "trimaran-release"  # A home may be a directory that also has the user's own files.
 # The steps of one kind of directory, each under the format that it produces. A step gets the directory.
@@ -94,7 +95,9 @@ class StoredFormat:
 
     def _release(self, directory: Path) -> str:
         try:
-            text = (directory / self.release_file).read_text(encoding="utf-8", errors="replace")
+            # Other users may be able to put a pipe into a shared cache.
+            with open_regular_file((directory / self.release_file).as_posix(), follows_links=False) as file:
+                text = os.read(file, 256).decode(errors="replace")
         except OSError:
             return ""
         return release_of(text)

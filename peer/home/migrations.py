@@ -35,6 +35,8 @@ def _opened(home: Path) -> Iterator[sqlite3.Connection]:
             connection.execute("PRAGMA journal_mode=DELETE")
             yield connection
     except sqlite3.OperationalError as error:
+        if error.sqlite_errorcode == sqlite3.SQLITE_ERROR:  # For example, a table is missing.
+            raise damaged_error(file, error) from error
         code = errno.ENOSPC if error.sqlite_errorcode in DISK_FULL_CODES else errno.EIO
         raise OSError(code, str(error), file.as_posix()) from error
     except (sqlite3.DatabaseError, msgspec.DecodeError) as error:
@@ -72,7 +74,7 @@ def _separate_holds(home: Path) -> None:
     """
     with _opened(home) as database:
         database.execute("BEGIN")
-        for (body,) in database.execute("SELECT body FROM copies").fetchall():
+        for (body,) in database.execute("SELECT CAST(coalesce(body, '') AS BLOB) FROM copies").fetchall():
             copy, holds = _split_copy(body)
             database.execute("UPDATE copies SET body=? WHERE id=?", (msgspec.msgpack.encode(copy), copy.id))
             if holds != Holds():

@@ -239,7 +239,11 @@ class PublicLinkServer:
         page = await self._run_for(link, lambda: _folder_page(link, manifest, folder))
         if self._links.group_if_servable(link) is None:  # The link may have been revoked meanwhile.
             return _unavailable()
-        return _not_found() if page is None else _html(page)
+        if page is None:
+            return _not_found()
+        response = _html(page)
+        await _finish(request, response)
+        return response
 
     async def _run_for[T](self, link: PublicLink, work: Callable[[], T]) -> T:
         """Run blocking work on a link's manifest, one request of the link at a time.
@@ -344,13 +348,17 @@ class PublicLinkServer:
             if swarm is not None:
                 swarm.uploaded_bytes += count
                 swarm.upload_rate.add(count, loop.time())
-        await response.prepare(request)  # This does nothing unless the file is empty.
-        async with asyncio.timeout(WRITE_SECONDS_MAX):
-            await response.write_eof()
-            # The download keeps its slot until the kernel has all of it, because an idle connection may be evicted.
-            while request.transport is not None and buffered_bytes(request.transport):  # noqa: ASYNC110 - no event
-                await asyncio.sleep(FLUSH_POLL_SECONDS)
+        await _finish(request, response)
         return True
+
+
+async def _finish(request: web.BaseRequest, response: web.StreamResponse) -> None:
+    """Wait until the kernel has the whole response, because a connection without a slot may be evicted."""
+    async with asyncio.timeout(WRITE_SECONDS_MAX):
+        await response.prepare(request)
+        await response.write_eof()
+        while request.transport is not None and buffered_bytes(request.transport):  # noqa: ASYNC110 - no event
+            await asyncio.sleep(FLUSH_POLL_SECONDS)
 
 
 def _folder_page(link: PublicLink, manifest: Manifest, folder: list[str]) -> str | None:

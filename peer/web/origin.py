@@ -21,24 +21,14 @@ from typing import Final
 from aiohttp import web
 
 from trimaran.errors import ConflictError
-from trimaran.network.http_server import HttpConnection, LimitedServer, Slots
+from trimaran.network.http_server import LimitedServer, Slots
 from trimaran.system import desktop
 
 log = logging.getLogger("trimaran.peer.web")
 
 # Any local user can connect, and could otherwise use up the file descriptors. A browser opens six connections per host.
 CONNECTIONS_MAX: Final = 96
-_PENDING_MAX: Final = 32
 _EPHEMERAL_ATTEMPTS: Final = 10  # The port that the OS picks for IPv4 may be in use for IPv6.
-
-
-class _LoopbackServer(LimitedServer):
-    """Counts all clients as one network, because a local user can choose any loopback address."""
-
-    def __call__(self) -> HttpConnection:
-        connection = super().__call__()
-        connection.network = "loopback"
-        return connection
 
 
 def new_hostname() -> str:
@@ -57,11 +47,12 @@ async def serving(
     runner = web.AppRunner(app)
     await runner.setup()
     assert runner.server is not None
-    server = _LoopbackServer(
+    server = LimitedServer(
         runner.server.request_handler,
-        Slots(_PENDING_MAX, CONNECTIONS_MAX, CONNECTIONS_MAX),
+        Slots(CONNECTIONS_MAX, CONNECTIONS_MAX, CONNECTIONS_MAX),
         log,
         allows_pipelining=True,
+        network_of=lambda _: "loopback",  # A local user can choose any loopback address.
         request_factory=runner.server.request_factory,
     )
     try:

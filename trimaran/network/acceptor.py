@@ -129,10 +129,12 @@ class Acceptor:
         *,
         pending_max: int,
         log: logging.Logger,
+        network_of: Callable[[str], str] = client_network,
     ) -> None:
         self.dropped = 0  # The number of pending connections evicted so far.
         self._receive = receive
         self._log = log
+        self._network_of = network_of
         self._pending: ConnectionSlots[_Pending] = ConnectionSlots(pending_max)
         self._tasks = TaskSet()
         self._accepting: list[asyncio.Task[None]] = []
@@ -175,7 +177,7 @@ class Acceptor:
     def add(self, opened: socket.socket, address: str, receive: Receive) -> None:
         """Pass a socket to `receive`, within the limit on pending connections, as if it came from `address`."""
         pending = _Pending(opened)
-        evicted = self._pending.take(pending, client_network(address))
+        evicted = self._pending.take(pending, self._network_of(address))
         if evicted is not None:
             self.dropped += 1
             evicted.cancel()

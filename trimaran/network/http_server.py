@@ -39,7 +39,7 @@ class LimitedServer(web.Server):
     """An aiohttp server with connection limits. Use only from the event loop.
 
     A new connection is closed after `deadline_seconds`, unless it is authenticated or its deadline is cancelled.
-    `settings` are those of `web.Server`.
+    The slots are shared fairly between the results of `network_of`. `settings` are those of `web.Server`.
     """
 
     def __init__(
@@ -50,6 +50,7 @@ class LimitedServer(web.Server):
         *,
         deadline_seconds: float = UNAUTHENTICATED_SECONDS_MAX,
         allows_pipelining: bool = False,
+        network_of: Callable[[str], str] = client_network,
         **settings: Any,
     ) -> None:
         # aiohttp would otherwise decompress a body of any size, even for a rejected request.
@@ -59,7 +60,10 @@ class LimitedServer(web.Server):
         self.tls: ssl.SSLContext | None = None  # A replacement applies to new connections.
         self._deadline_seconds = deadline_seconds
         self._allows_pipelining = allows_pipelining
-        self._handshakes = Acceptor(self._receive, pending_max=slots.handshakes, log=log)
+        self._network_of = network_of
+        self._handshakes = Acceptor(
+            self._receive, pending_max=slots.handshakes, log=log, network_of=network_of
+        )
         self._unauthenticated: ConnectionSlots[HttpConnection] = ConnectionSlots(slots.unauthenticated)
         self._authenticated: ConnectionSlots[HttpConnection] = ConnectionSlots(slots.authenticated)
         self._listeners: list[socket.socket] = []
@@ -94,7 +98,7 @@ class LimitedServer(web.Server):
         super().connection_made(handler, transport)
         connection = cast(HttpConnection, handler)
         address, *_ = transport.get_extra_info("peername") or ("",)
-        connection.network = connection.network or client_network(str(address))
+        connection.network = connection.network or self._network_of(str(address))
         abort_connection(self._unauthenticated.take(connection, connection.network))
         connection.deadline = asyncio.get_running_loop().call_later(
             self._deadline_seconds, abort_connection, connection
