@@ -119,6 +119,10 @@ def test_a_team_goes_back_works_and_upgrades_again(
             add_tracker(team, laptop)
         status = wait_for_trackers(team, len(trackers))
         assert status["cluster_version"] == earlier_cluster_version
+        if other_laptops:  # Every home that knew the mirror's version has gone back.
+            team.robot.answer("sync", "remove", "crew/work")
+            team.robot.work.rename(team.robot.directory / "work-upgraded")
+            team.robot.answer("sync", "add", "crew/work", team.robot.work, "--mode", "mirror")
         team.exchange_files()
         team.administer()
         # Nothing is lost, the deleted file has not returned, and there is no new conflict copy.
