@@ -6,7 +6,7 @@ import re
 from typing import Final
 
 # The oldest release whose devices and trackers may connect. Raise it whenever the alternative is a fallback. A library
-# needs the very release of its daemon; see `trimaran.protocol`.
+# needs the same release as its daemon; see `trimaran.protocol`.
 OLDEST_RELEASE: Final = "1.2"
 _VERSION: Final = re.compile(r"[0-9]{1,6}(\.[0-9]{1,6}){1,2}")
 

@@ -106,5 +106,5 @@ def stolen_tracker_warning() -> str:
         "If a thief has used a tracker's disk, they could act as any user, without an entry in the operators' log. "
         "The devices, passwords and memberships that they added stay valid, and no list shows all of them. "
         f"Check every account with `{command_line('cluster user list')}`. "
-        'Then follow "Recover from a stolen tracker" in the devices guide.'
+        'Then follow "Recover from a stolen tracker" in docs/guides/access.md.'
     )

@@ -110,7 +110,7 @@ def diagnose_cluster(
     ]
     if not status.quorum and not is_blocked:
         problems.append(_no_quorum(status, reader))
-    return [*_refusal(status), *problems, *_joining(status), *_space(status, reader)]
+    return [*_upgrade_needed(status), *problems, *_joining(status), *_space(status, reader)]
 
 
 def _details(code: str, node: NodeStatus, *, can_change: bool) -> list[str]:
@@ -239,7 +239,7 @@ def _no_quorum(status: ClusterStatus, reader: Reader) -> Diagnosis:
     )
 
 
-def _refusal(status: ClusterStatus) -> list[Diagnosis]:
+def _upgrade_needed(status: ClusterStatus) -> list[Diagnosis]:
     if not is_later(status.oldest_release, __version__):
         return []
     clause = (

@@ -92,7 +92,7 @@ class Member:
     def assert_is_refused(self, cause: str, remedy: str) -> None:
         """Assert that commands fail with a cause and a remedy, that the status has the cause, and that nothing syncs."""
         wait_for(
-            "the refusal", lambda: str([self.answer("status"), self.folder()]), lambda shown: cause in shown
+            "the error", lambda: str([self.answer("status"), self.folder()]), lambda shown: cause in shown
         )
         for words in (("member", "list", "crew"), ("key", "list", "crew")):
             done = self.run(*words)

@@ -1,4 +1,4 @@
-"""Real releases that may no longer connect get a clear refusal, and their data opens whole after the upgrade."""
+"""Real releases that may no longer connect get a clear error, and their data opens whole after the upgrade."""
 
 from __future__ import annotations
 
@@ -31,9 +31,9 @@ def test_each_outdated_part_is_named_and_all_data_survives_the_upgrade(
         if has_servers:
             first, second, _ = team.servers
             first.upgrade(current)
-            refusal = f"node n2 runs a release of Trimaran before {OLDEST_RELEASE}: upgrade it"
+            rejection = f"node n2 runs a release of Trimaran before {OLDEST_RELEASE}: upgrade it"
             for server in (first, second):
-                wait_for("the refusal", server.process.output, lambda log: refusal in log)
+                wait_for("the rejection", server.process.output, lambda log: rejection in log)
             problems = orjson.loads(robot.run("cluster", "status").stdout)["problems"]
             assert [(problem["code"], problem["trackers"]) for problem in problems] == [
                 ("tracker-outdated", ["n2", "n3"])
@@ -69,11 +69,11 @@ except trimaran.errors.TrimaranError as error:
     try:
         ana.start("--name", "ana", "--base-port", str(free_base_port(1)))
         pid = ana.answer("status")["pid"]
-        refusal = ana.python(program, library=released)
+        rejection = ana.python(program, library=released)
         if released.version == "1.0.0":  # That library reads the home's format before it calls the daemon.
-            assert refusal.startswith("home-format")
+            assert rejection.startswith("home-format")
         else:
-            assert refusal.startswith("other-version") and f"or command to {__version__}" in refusal
+            assert rejection.startswith("other-version") and f"or command to {__version__}" in rejection
         assert ana.answer("status")["pid"] == pid
 
         # The daemon of an earlier release would not know which files are held, and would publish them.

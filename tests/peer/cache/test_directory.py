@@ -270,6 +270,7 @@ async def test_a_cache_of_a_later_format_is_refused_and_left_unchanged(
     assert (root / version_cache.FORMAT_FILE).read_text() == "1\n"
 
     (root / version_cache.FORMAT_FILE).write_text("2\n")
+    os.mkfifo(root / "trimaran-release")  # Another user of a shared cache could add this.
     for name in ("boats/model", "boats/model@1"):
         assert "upgrade Trimaran" in (await fails("cache-format", cached(ana, name))).message
     await fails("cache-format", ana.call(lambda client: client.cache.clear(in_use=True)))

@@ -227,6 +227,24 @@ async def test_128_downloads_run_at_once_and_the_next_is_refused(
                 writer.close()
 
 
+async def test_a_folder_index_keeps_its_slot_until_it_is_sent(
+    ana: Device, http: aiohttp.ClientSession, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("peer.public_links.server.DOWNLOADS_MAX", 1)
+    folder = tmp_path / "boat"
+    folder.mkdir()
+    for number in range(1000):
+        (folder / f"{number:0200}").touch()
+    await ana.share(folder, "boats")
+    url = URL((await ana.links.create("boats/boat", valid_seconds=3600)).url, encoded=True)
+    with socket.socket() as opened:
+        opened.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)  # The index stalls until it is read.
+        opened.connect((url.host, url.port))
+        opened.sendall(f"GET {url.raw_path} HTTP/1.1\r\nHost: peer\r\n\r\n".encode())
+        assert await asyncio.to_thread(opened.recv, 12) == b"HTTP/1.1 200"
+        assert await status(http, url) == 503
+
+
 @pytest.mark.parametrize("disconnects", [False, True], ids=["waiting", "disconnecting"])
 async def test_slow_listings_of_one_link_take_one_thread(
     ana: Device, http: aiohttp.ClientSession, tmp_path: Path, listings: SlowListings, disconnects: bool
