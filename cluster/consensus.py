@@ -96,6 +96,15 @@ class DiskState(StrEnum):
     STALLED = "stalled"  # Writes hang, or are much slower than a majority's. The node counts as failed.
 
 
+class Standing(StrEnum):
+    """Whether a member keeps up with the leader, which judges that and tells all others."""
+
+    UNKNOWN = "unknown"  # The reporting node has no leader.
+    CURRENT = "current"
+    BEHIND = "behind"  # It responds, but stores no entries in time, or cannot vote.
+    SILENT = "silent"
+
+
 @dataclass(frozen=True, slots=True)
 class RaftNodeStatus:
     """One member's status, as seen by the reporting node."""
@@ -108,11 +117,14 @@ class RaftNodeStatus:
     cluster_version: int = 0  # The highest cluster version that the member supports; 0 if unknown.
     disk: DiskState = DiskState.OK  # Also `OK` if unknown.
     disk_full: bool = False  # Only the leader knows this, and only of the other members.
+    standing: Standing = Standing.UNKNOWN
+    is_restored: bool = False  # Its data was restored, copied or moved, and it has not caught up since.
 
     @property
     def is_working(self) -> bool:
         """Whether the member can help to commit a write."""
-        return self.reachable and self.disk is not DiskState.STALLED
+        keeps_up = self.reachable if self.standing is Standing.UNKNOWN else self.standing is Standing.CURRENT
+        return keeps_up and not self.is_restored and self.disk is not DiskState.STALLED
 
 
 @dataclass(frozen=True, slots=True)
@@ -133,6 +145,11 @@ class ConsensusStatus:
     is_diverged: bool = False
     disk: DiskState = DiskState.OK
     disk_write_age_seconds: float = 0.0  # The age of the oldest unfinished disk write; 0 if there is none.
+
+    @property
+    def own(self) -> RaftNodeStatus | None:
+        """The reporting node's entry in `nodes`, which it lacks until it has joined."""
+        return next((node for node in self.nodes if node.info.node_id == self.node_id), None)
 
 
 class FrozenState(Protocol):

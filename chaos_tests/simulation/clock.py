@@ -70,13 +70,13 @@ class ProcessRuntime:
         # Wraps every callback, to catch crashes and check invariants.
         self.wrapper: Callable[[Callable[[], None]], None] = lambda callback: callback()
         self._clock = clock
-        self._offset = self.random.uniform(10, 10_000)
+        self.offset = self.random.uniform(10, 10_000)
         self._spent = 0.0
         self._held: list[Event] = []  # Events deferred by a pause.
 
     def now(self) -> float:
         self._spent += 2e-6
-        return self._offset + self._clock.now + self._spent
+        return self.offset + self._clock.now + self._spent
 
     def wall_ms(self) -> int:
         return round(self._clock.now * 1000) + 1

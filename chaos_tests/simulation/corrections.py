@@ -2,8 +2,8 @@
 
 A simulated run must fail without any one correction, which shows that the checks can detect that defect. The
 number in each name is the defect's number in the manual's page on Raft. Defects 7, 17 and 18 concern sockets
-and encodings, which the simulation replaces, so unit tests cover them instead. The entry `stall-give_way`
-disables the handling of stalled disks, which is not a correction of PySyncObj.
+and encodings, which the simulation replaces, so unit tests cover them instead. The entries without a number
+disable the handling of stalled disks, restored data and frozen nodes.
 
 Most mutations patch the source text of a Raft method. Each pattern must occur exactly once in its method,
 including the docstring and comments, so editing these methods may require updating the pattern.
@@ -33,6 +33,7 @@ from cluster.raft.membership.membership import Membership
 from cluster.raft.proposals.proposals import Proposals
 from cluster.raft.reads import ReadBarriers
 from cluster.raft.recovery import startup
+from cluster.raft.recovery.catch_up import CatchUp
 from cluster.raft.snapshots.creation import SnapshotCreation
 from cluster.raft.snapshots.installation import SnapshotInstallation
 from cluster.raft.storage.journal import Journal
@@ -273,6 +274,19 @@ WITHOUT: dict[str, Corrections] = {
             (DiskHealth, "tick", "self._measure(now)", "return"),
             (Proposals, "_append_batches", "state.commit_index < state.last_index", "True"),
         )
+    ),
+    "restore-does_not_vote": Corrections(patches=((CatchUp, "_note", "if is_restored:", "if False:"),)),
+    "restore-old_copy_is_barred": Corrections(
+        patches=(
+            (CatchUp, "_record_generations", "current.members", "()"),
+            (CatchUp, "_is_committed", "<= 0", "< 1e99"),
+        )
+    ),
+    "restore-conflict_stops": Corrections(
+        patches=((Follower, "on_append_entries", "self._contradicts_committed(m)", "False"),)
+    ),
+    "status-leader_judges": Corrections(
+        patches=((Replication, "_update_lagging", "not state.keeps_up(node_id)", "False"),)
     ),
     "3-compaction_is_one_step": Corrections(open_journal=_clears_then_adds),
     "10-torn_tail_is_dropped": Corrections(open_journal=_rejects_torn_tail),

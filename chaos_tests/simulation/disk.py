@@ -49,7 +49,7 @@ class Content:
 
 
 class SimulatedDisk:
-    """The `Disk` of one simulated node. Faults are armed by setting its attributes."""
+    """The `NodeDisk` of one simulated node. Faults are armed by setting its attributes."""
 
     def __init__(self, rng: random.Random, fault_counts: Counter[str]) -> None:
         self.rng = rng
@@ -64,6 +64,7 @@ class SimulatedDisk:
         # Crash this many steps after a snapshot is renamed into place.
         self.crash_after_snapshot: int | None = None
         self.steps = 0
+        self.origin = "1"
 
     # -- Disk
 
@@ -112,9 +113,23 @@ class SimulatedDisk:
             change(self._durable_names)
         self._pending.clear()
 
+    def was_rewritten(self, name: str) -> bool:
+        return False
+
     def close(self) -> None: ...
 
     # -- faults
+
+    def copy(self, *, keeps_origin: bool = False) -> SimulatedDisk:
+        """Return a disk with the files that a program would read now. A copy below the file system `keeps_origin`."""
+        other = SimulatedDisk(self.rng, self.fault_counts)
+        other.origin = self.origin if keeps_origin else str(self.rng.getrandbits(62))
+        other.names = {
+            name: Content(bytearray(content.cached), bytes(content.cached))
+            for name, content in self.names.items()
+        }
+        other._durable_names = dict(other.names)
+        return other
 
     def _step(self, kind: str, name: str) -> None:
         """Count one step of a disk operation, and raise `ProcessCrash` if a crash is armed for this step."""

@@ -23,8 +23,11 @@ from chaos_tests.simulation.cluster.health import HealthCheck
 from chaos_tests.simulation.cluster.world import World
 from chaos_tests.simulation.corrections import WITHOUT, Corrections
 from chaos_tests.simulation.result import Result, ViolationError
+from cluster.raft.running_processes import DUPLICATE_SECONDS
 
 SETTLE_SECONDS = 20.0
+# Two copies of a node that have taken turns count as clones for a while.
+_SETTLE_SECONDS_BY_KIND = dict.fromkeys(("laptops", "backups"), SETTLE_SECONDS + DUPLICATE_SECONDS)
 # Without a handler, the simulated nodes' warnings about the injected faults would go to standard error.
 _DISCARD = logging.NullHandler()
 
@@ -55,8 +58,8 @@ def _run_world(seed: int, seconds: float, corrections: Corrections) -> Result:
             world.clients.check()
             health.check()
         scenarios.stop_faults(world)
-        healed = world.clock.now
-        while world.clock.now < healed + SETTLE_SECONDS and not final_checks.agreed(world):
+        end = world.clock.now + _SETTLE_SECONDS_BY_KIND.get(kind, SETTLE_SECONDS)
+        while world.clock.now < end and not final_checks.agreed(world):
             world.clock.run_until(world.clock.now + 0.25)
             world.network.connect_wanted()  # The real transport also redials after a refused connection.
             world.clients.check()

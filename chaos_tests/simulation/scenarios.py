@@ -16,6 +16,7 @@ from typing import Any
 from chaos_tests.simulation.cluster.health import READY_SECONDS
 from chaos_tests.simulation.cluster.process import Process
 from chaos_tests.simulation.cluster.world import World
+from chaos_tests.simulation.faults import laptops, rollback
 from chaos_tests.simulation.faults.choice import any_follower, any_process
 from chaos_tests.simulation.faults.disks import (
     crash_at_snapshot,
@@ -77,10 +78,22 @@ FAULTS: Mapping[str, Mapping[Fault, int]] = {
     },
     "isolation": {isolate: 12, transfer_then_cut: 2, pause: 3, slow_links: 2, kill: 1, cut_one_way: 2},
     "lag": {slow_links: 8, cut_pair: 4, reset_connection: 3, lossy: 3, kill: 1, isolate: 6},
+    "laptops": {
+        laptops.suspend: 4, laptops.freeze: 1, laptops.mix_timers: 1, laptops.back_up: 4, laptops.restore: 3, laptops.move: 2, kill: 1,
+        slow_links: 2, drop_silently: 1,
+    },
+    "backups": {
+        laptops.suspend: 8, laptops.back_up: 8, laptops.restore: 8, laptops.move: 4, laptops.move_all: 1, isolate: 6, kill: 2, power: 2,
+        cut_pair: 2, cut_one_way: 2, slow_links: 2, transfer: 2,
+    },
 }  # fmt: skip
-PACES: Mapping[str, tuple[float, ...]] = {"isolation": (0.8, 3.0)}
+PACES: Mapping[str, tuple[float, ...]] = {
+    "isolation": (0.8, 3.0),
+    "laptops": (1.5, 4.0),
+    "backups": (0.4, 1.0),
+}
 """Choices for the mean seconds between faults, for scenarios that need time to make progress in between."""
-SCRIPTED = ("lonely", "absence", "handover", "receiving", "stall")
+SCRIPTED = ("lonely", "absence", "handover", "receiving", "stall", "rollback")
 ABSENCE: dict[str, Any] = dict(
     SMALL, segment_bytes=1_000, log_bytes_before_snapshot=6_000, keep_tail_bytes=120_000
 )
@@ -90,7 +103,9 @@ KINDS = (*FAULTS, *SCRIPTED)
 
 def tuning(kind: str) -> dict[str, Any]:
     """Return the `RaftSettings` overrides for a scenario."""
-    return dict({"absence": ABSENCE, "lag": LARGE, "receiving": RECEIVING}.get(kind, SMALL))
+    return dict(
+        {"absence": ABSENCE, "lag": LARGE, "rollback": LARGE, "receiving": RECEIVING}.get(kind, SMALL)
+    )
 
 
 def begin(world: World, kind: str, pace_seconds: float) -> None:
@@ -103,6 +118,8 @@ def begin(world: World, kind: str, pace_seconds: float) -> None:
         _receiving(world)
     elif kind == "stall":
         _stall(world)
+    elif kind == "rollback":
+        world.clock.later(2.0, lambda: rollback.begin(world))
     elif kind == "absence":
         world.no_snapshot_needed = True
         _absence(world)
@@ -119,6 +136,8 @@ def begin(world: World, kind: str, pace_seconds: float) -> None:
             world.clock.later(world.rng.expovariate(1 / pace_seconds), inject)
 
         world.clock.later(1.5, inject)
+        if kind == "laptops":
+            world.clock.later(1.5, lambda: laptops.use_home_timers(world))
         if kind == "disk":
             world.clock.later(5.0, lambda: _damage(world))
 
@@ -240,6 +259,8 @@ def stop_faults(world: World) -> None:
     world.steady_term = None
     world.watching.clear()
     world.network.heal()
+    for end in list(world.when_faults_end):
+        end()
     for process in list(world.processes.values()):
         process.disk.capacity_bytes = None
         process.disk.disarm()

@@ -39,6 +39,8 @@ def area_of(file_name: str) -> str:
     """Return the kill point area to which a file of the Raft directory belongs."""
     if file_name == FOLDER:
         return FOLDER
+    if file_name.startswith("stamp-"):
+        return "stamp"  # It has no kill points. The simulation crashes at its steps.
     if file_name.startswith("journal.head"):
         return "head"
     if file_name.startswith("snapshot-"):
@@ -117,6 +119,8 @@ class KillingDisk:
         self._point = point
         self.list = disk.list
         self.open_read = disk.open_read
+        self.origin = disk.origin
+        self.was_rewritten = disk.was_rewritten
 
     def open_append(self, name: str) -> File:
         area = area_of(name)

@@ -64,7 +64,10 @@ async def rotate_ca(client: TrackerClient, on_note: OnNote, *, is_planned: bool)
 
 
 async def _find_nodes(client: TrackerClient, cluster: t.StatusResponse) -> dict[str, FoundNode]:
-    """Return the nodes that answer, by id. Raises `Unavailable` unless each of the others is in a home and connected."""
+    """Return the nodes that answer, by id. Raises `Unavailable` unless each of the others is in a home and connected.
+
+    Every node must also keep up with the leader.
+    """
     found: dict[str, FoundNode] = {}
     failures: dict[str, str] = {}
 
@@ -81,6 +84,8 @@ async def _find_nodes(client: TrackerClient, cluster: t.StatusResponse) -> dict[
         if node.id in failures and not (found and node.addresses and node.reachable):
             reason = "it is offline" if node.addresses else f"{node.address}: {failures[node.id]}"
             raise Unavailable(f"{node.id} does not answer: {reason}")
+        if node.reason:
+            raise Unavailable(f"{node.id} is not ready: {node.reason}")
     return dict(sorted(found.items()))
 
 

@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from cluster.api.tracker_health import Unready
+from cluster.api.tracker_health import OTHER_CLUSTER, Unready
 from cluster.client.survey import ClusterStatus, NodeStatus
 from trimaran.formatting import format_count, format_device
 from trimaran.hints import command_line
@@ -27,6 +27,7 @@ SPACE_WARNING_PERCENT: Final = 40
 REPLACEMENT: Final = (
     f"`{command_line('cluster remove', 'NODE')}`, then `{command_line('invite create', tracker=True)}`"
 )
+_KEEP_ONE: Final = "agree with the team which cluster to keep, and stop the trackers of the other"
 
 
 class Reader(NamedTuple):
@@ -72,6 +73,15 @@ _WORDINGS: Final[dict[str, _Wording]] = {
     Fault.TRACKER_CLONED: _Wording(
         "ran twice with the same data", "stop one of the two copies", is_working=True
     ),
+    Fault.TRACKER_RESTORED: _Wording(
+        "came from a backup or a copy, and cannot vote before catching up with the other trackers",
+        "keep Trimaran running until the other trackers are online",
+    ),
+    Fault.TRACKER_CONFLICT: _Wording(
+        "has stopped, because it has changes that the other trackers have lost",
+        f"discard those changes: {command_line('tracker rejoin')}",
+    ),
+    Fault.TWO_CLUSTERS: _Wording("went on as another cluster after a restore, so there are two", _KEEP_ONE),
     Fault.TRACKER_DISK_SLOW: _Wording("may time out on a slow disk", "check that disk", is_working=True),
     Fault.TRACKER_NOT_READY: _Wording("cannot serve at the moment", "read the tracker's log if this lasts"),
 }
@@ -80,6 +90,7 @@ _CODE_BY_REASON: Final[dict[str, str]] = {
     Unready.DISK_STALLED: Fault.TRACKER_DISK_STALLED,
     Unready.CLONED: Fault.TRACKER_CLONED,
     Unready.FORMER_CA: Fault.TRACKER_FORMER_CA,
+    Unready.RESTORED: Fault.TRACKER_RESTORED,
 }
 
 
@@ -110,7 +121,28 @@ def diagnose_cluster(
     ]
     if not status.quorum and not is_blocked:
         problems.append(_no_quorum(status, reader))
-    return [*_upgrade_needed(status), *problems, *_joining(status), *_space(status, reader)]
+    if not status.quorum and _tolerated_failures(status) < 0:
+        _offer_restore(problems, status, reader)
+    return [
+        *_upgrade_needed(status),
+        *problems,
+        *_other_cluster(status),
+        *_joining(status),
+        *_space(status, reader),
+    ]
+
+
+def _offer_restore(problems: list[Diagnosis], status: ClusterStatus, reader: Reader) -> None:
+    """Name the repair for a cluster in which no majority can vote, with the problem of the missing nodes."""
+    survivors = [node for node in status.nodes if node.reachable and node.is_voter]
+    missing = next((problem for problem in problems if problem.code == Fault.TRACKER_UNREACHABLE), None)
+    if survivors and missing is not None:
+        best = max(survivors, key=lambda node: (node.applied or 0, node.id == reader.node_id))
+        command = (
+            command_line("tracker restore") if best.is_in_home else command_line("tracker restore", "DIR")
+        )
+        place = name_trackers([Location.of(best)], reader)
+        missing.details.append(f"Only if a majority can never return, continue from {place}, with: {command}")
 
 
 def _details(code: str, node: NodeStatus, *, can_change: bool) -> list[str]:
@@ -191,7 +223,7 @@ def _enumerate(words: Sequence[str], conjunction: str) -> str:
 def _fault_code(node: NodeStatus, status: ClusterStatus) -> str:
     """Return the code of a node's own fault, or "". A node that merely misses the others has none."""
     if not node.reachable:
-        return Fault.TRACKER_UNREACHABLE
+        return Fault.TWO_CLUSTERS if node.reason == OTHER_CLUSTER else Fault.TRACKER_UNREACHABLE
     if is_outdated(node.version or ""):
         return Fault.TRACKER_OUTDATED
     if node.reason in _CODE_BY_REASON:
@@ -251,6 +283,20 @@ def _upgrade_needed(status: ClusterStatus) -> list[Diagnosis]:
             cause=as_cause(clause, stops_sync=True),
             remedy="Upgrade Trimaran on this device.",
             stops_sync=True,
+        )
+    ]
+
+
+def _other_cluster(status: ClusterStatus) -> list[Diagnosis]:
+    if not status.other_cluster:
+        return []
+    return [
+        Diagnosis(
+            code=Fault.TWO_CLUSTERS,
+            cause="There are two clusters: this one was restored, but trackers of the old one are still running. "
+            "Changes in one, including removals of members, do not reach the other.",
+            remedy=f"{_KEEP_ONE.capitalize()}.",
+            details=[f"Of the old cluster, these are running: {', '.join(status.other_cluster)}."],
         )
     ]
 

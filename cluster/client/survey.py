@@ -13,7 +13,7 @@ from collections.abc import Iterable, Sequence
 import msgspec
 from msgspec.structs import replace
 
-from cluster.api.tracker_health import Unready
+from cluster.api.tracker_health import OTHER_CLUSTER, Unready
 from cluster.api.types import NodeView, Status, StatusResponse
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError, Unavailable
@@ -72,6 +72,8 @@ class ClusterStatus(FrozenStruct):
     space_used_percent: int | None = None
     # The Raft addresses of the nodes that have used an invite but have not joined, by id. Only operators learn them.
     joining: dict[str, str] = msgspec.field(default_factory=dict)
+    # The nodes that still run the cluster from which this one was restored. Only the team learns them.
+    other_cluster: list[str] = msgspec.field(default_factory=list)
     # `fetch_status` leaves this empty, because the wording depends on the reader.
     problems: list[Diagnosis] = msgspec.field(default_factory=list)
 
@@ -79,7 +81,7 @@ class ClusterStatus(FrozenStruct):
 async def fetch_status(client: TrackerClient, *, node_seconds_max: float) -> ClusterStatus:
     """Get the membership from one node, and then each node's status from that node. Raises `TrackerError`.
 
-    A node that does not respond within `node_seconds_max` counts as unreachable, unless it is connected to the others. A
+    A node that does not respond within `node_seconds_max` counts as unreachable, unless it responds to the leader. A
     laptop in a cafe and a server behind a load balancer work, but accept no connections from here.
     """
     latest = await client.status()
@@ -89,11 +91,15 @@ async def fetch_status(client: TrackerClient, *, node_seconds_max: float) -> Clu
 
     async def query(node: NodeView) -> None:
         try:
-            responses[node.id] = (
-                await client.find_node(cluster_id, node.id, node.urls, node_seconds_max)
-            ).status
+            status = (await client.find_node(cluster_id, node.id, node.urls, node_seconds_max)).status
         except Unavailable as error:
             failures[node.id] = error.message
+            return
+        # A backup from the time when a node was the only one resumes by itself, with the same cluster id.
+        if len(status.nodes) == 1 and status.quorum and latest.quorum and not node.reachable:
+            failures[node.id] = OTHER_CLUSTER
+        else:
+            responses[node.id] = status
 
     # A partitioned node may have a stale membership, so repeat until all members of the newest one have been queried.
     while remaining := [
@@ -124,6 +130,9 @@ async def fetch_status(client: TrackerClient, *, node_seconds_max: float) -> Clu
         leader=latest.leader if latest.quorum else None,
         tolerates_one_failure=has_spare_voter and hub is None,
         only_public_node=hub.id if hub else None,
+        other_cluster=sorted(
+            {node_id for response in responses.values() for node_id in response.other_cluster}
+        ),
         equal_states=not diverged,
         diverged=diverged,
         space_used_percent=max((percent for percent in percentages if percent is not None), default=None),
@@ -163,10 +172,14 @@ def _node_status(
     """Return a node's status. `node` is the view of another node, and `committed` the cluster's commit index."""
     is_voter = node.role != "learner"
     response = responses.get(node.id)
-    views = [view for other in responses.values() for view in other.nodes if view.id == node.id]
-    is_in_home = any(view.is_in_home for view in [node, *views])
+    is_in_home = any(
+        view.is_in_home for other in responses.values() for view in other.nodes if view.id == node.id
+    )
+    has_quorum = any(other.quorum for other in responses.values())
+    # Only a node with a quorum knows who responds to the leader.
+    informed = [other for other in responses.values() if other.quorum == has_quorum]
+    views = [view for other in informed for view in other.nodes if view.id == node.id]
     if response is None and any(view.reachable for view in views):
-        has_quorum = any(other.quorum for other in responses.values())
         reason = _indirect_reason(node, views, has_quorum=has_quorum)
         applied = max(view.applied for view in views) or None  # Only the leader knows it.
         return convert_struct(
@@ -188,7 +201,7 @@ def _node_status(
             raft=node.raft,
             is_voter=is_voter,
             # Another node often answers at the local address of a node in a home, which says nothing.
-            reason=OFFLINE if is_in_home else failures[node.id],
+            reason=OFFLINE if is_in_home and failures[node.id] != OTHER_CLUSTER else failures[node.id],
             is_in_home=is_in_home,
             user=node.user,
             device=node.device,
@@ -217,5 +230,6 @@ def _indirect_reason(node: NodeView, views: Sequence[NodeView], *, has_quorum: b
     if node.disk == "stalled":
         return Unready.DISK_STALLED
     if node.role == "learner":
-        return "catching up"
-    return "" if has_quorum else Unready.NO_QUORUM
+        return Unready.CATCHING_UP
+    reasons = [view.reason for view in views if view.reachable and view.reason]
+    return max(reasons, key=Unready.RESTORED.__eq__, default="" if has_quorum else Unready.NO_QUORUM)

@@ -7,7 +7,7 @@
     lock            locked while the node runs
     trackers.txt    the URLs of all members, for operator commands while this node is down
     addresses.json  the address book: the known URLs of the nodes in homes, by key
-    raft/           the Raft log and snapshots
+    raft/           the Raft log and snapshots, and the stamp that tells whether they are a copy
     signing/        the keys that sign tokens
     ca.pem          the cluster's CA certificate, for clients
     ca/ca.key       the CA key, needed to invite nodes and renew certificates
@@ -45,6 +45,7 @@ from msgspec.structs import replace
 
 from cluster.consensus import NodeInfo
 from cluster.node.errors import ConfigError
+from cluster.raft.storage.stamp import find_stamps, has_conflict
 from state_machine.commands import ClaimTracker
 from trimaran.hints import command_line
 from trimaran.stored_format import MigrationSteps, StoredFormat
@@ -96,6 +97,14 @@ class DataFolder:
         for directory in (self.key.parent, self.path / "signing"):
             require_access(self.path, _with_entries(directory))
         require_access(self.path, (self.lock, *_with_entries(self.raft)), writes=True)
+
+    def has_conflict(self) -> bool:
+        """Return whether the node has stopped for good, because its log conflicts with the leader's."""
+        return has_conflict(path.name for path in self.raft.glob("*"))
+
+    def can_vote(self) -> bool:
+        """Return whether the node had complete data when it last ran."""
+        return all(stamp.origin.isdigit() for stamp in find_stamps(path.name for path in self.raft.glob("*")))
 
     def member_urls(self) -> list[str]:
         """Return the URLs of the cluster's nodes as last saved, or an empty list. Raises OSError."""

@@ -11,8 +11,8 @@ The components are:
 * `ReadBarriers`: linearizable reads.
 * `Membership`, `MembershipChanges`, `LeadershipTransfer` and `OperatorRequests`: cluster administration.
 * `SnapshotCreation`, `SnapshotSending` and `SnapshotInstallation`: log compaction.
-* `DiskHealth`, `DivergenceCheck`, `RunningProcesses` and `WallClocks`: detection of failures outside Raft's
-  fault model.
+* `CatchUp`, `DiskHealth`, `DivergenceCheck`, `RunningProcesses` and `WallClocks`: failures outside Raft's fault
+  model.
 
 A node that does not support the active cluster version gets no entries, and its other messages are dropped,
 so `is_connected` is true only for compatible nodes. Vote requests are ignored while a clone is known, because
@@ -29,10 +29,9 @@ from typing import Any
 from cluster.consensus import ConsensusStatus, ProposalOutcome, ReplicatedStateMachine
 from cluster.raft import messages
 from cluster.raft.algorithm.raft import Raft
-from cluster.raft.disk import Disk
 from cluster.raft.disk_health import DiskHealth
 from cluster.raft.divergence import DivergenceCheck
-from cluster.raft.entries import COMMANDS, Configuration, decode_batches
+from cluster.raft.entries import COMMANDS, Configuration, decode_batches, encode_configuration
 from cluster.raft.membership.changes import MembershipChanges
 from cluster.raft.membership.leadership_transfer import LeadershipTransfer, OnOutcome
 from cluster.raft.membership.membership import Membership
@@ -41,6 +40,7 @@ from cluster.raft.messages import Message
 from cluster.raft.proposals.outcomes import DIVERGED, NOT_A_MEMBER, STOPPING
 from cluster.raft.proposals.proposals import Proposals
 from cluster.raft.reads import ReadBarriers
+from cluster.raft.recovery.catch_up import CatchUp
 from cluster.raft.recovery.startup import recover
 from cluster.raft.running_processes import RunningProcesses
 from cluster.raft.runtime import Handle, Runtime
@@ -50,6 +50,7 @@ from cluster.raft.snapshots.installation import SnapshotInstallation
 from cluster.raft.snapshots.sending import SnapshotSending
 from cluster.raft.status import cluster_status
 from cluster.raft.storage.journal import Journal
+from cluster.raft.storage.stamp import NodeDisk
 from cluster.raft.transport.interface import ConnectionEvents, Connections
 from cluster.raft.wall_clocks import WallClocks
 from trimaran.hints import command_line
@@ -72,7 +73,7 @@ class RaftCore:
     def __init__(
         self,
         settings: RaftSettings,
-        disk: Disk,
+        disk: NodeDisk,
         runtime: Runtime,
         make_connections: Callable[[ConnectionEvents], Connections],
         state_machine: ReplicatedStateMachine,
@@ -139,6 +140,16 @@ class RaftCore:
             self.raft, state_machine, self.store, self.snapshot_creation, self.snapshot_sending, self.transfer
         )
         self.disk_health = DiskHealth(self.state, self.transfer)
+        self.catch_up = CatchUp(
+            self.state,
+            self.membership,
+            self.changes,
+            self.reads,
+            self.processes,
+            disk,
+            recovered.stamp,
+            self._introduce_to_all,
+        )
         self._handlers: dict[type, Callable[[str, Any], None]] = {
             messages.AppendEntries: self.raft.receive,
             messages.Ack: self.raft.receive,
@@ -234,6 +245,7 @@ class RaftCore:
         if self.processes.may_be_clone:
             self.processes.check_for_clone(self._connected.values(), is_alone=not self.state.other_voters)
         self.disk_health.tick(now)
+        self.catch_up.tick(now)
         self.raft.tick(now)
         self.proposals.tick(now)
         self.reads.tick(now)
@@ -245,8 +257,7 @@ class RaftCore:
         self.snapshot_creation.tick()
         self.operator_requests.tick(now)
         if self.wall_clocks.is_sending_due(now, self.state.settings.introduction_seconds):
-            for node_id in sorted(self._connected):
-                self._introduce(node_id)
+            self._introduce_to_all()
         self.proposals.propose_soon()
 
     def _is_alone_and_idle(self) -> bool:
@@ -255,6 +266,7 @@ class RaftCore:
             not self.state.others
             and not self._connected
             and self.state.is_acting_leader
+            and not self.state.is_restored
             and self.proposals.is_idle
             and not self.changes.is_pending
             and self.runtime.syncer.current_operation is None
@@ -307,25 +319,33 @@ class RaftCore:
         self._introduce(node_id)
         self._start_replication(node_id)
 
+    def _introduce_to_all(self) -> None:
+        for node_id in sorted(self._connected):
+            self._introduce(node_id)
+
     def _introduce(self, node_id: str) -> None:
-        introduction = self.membership.introduction(
+        introduction = messages.Introduction(
+            self.membership.current_index,
+            encode_configuration(self.membership.current),
             self.state_machine.cluster_version_max,
             self.runtime.wall_ms(),
+            self.state.last_index,
             self.processes.incarnation,
-            has_clone=self.processes.has_clone(node_id),
+            self.processes.has_clone(node_id),
+            self.catch_up.stamp.generation,
+            self.state.is_restored,
         )
         self.send(node_id, introduction)
 
     def _on_introduction(self, node_id: str, m: messages.Introduction) -> None:
         self.membership.on_introduction(node_id, m)
+        self.catch_up.on_introduction(node_id, m)
         self._heard_at[node_id] = self.runtime.now()
         self._cluster_versions[node_id] = m.cluster_version
         self.wall_clocks.record(node_id, m.wall_ms)
         # The incarnation is a random number per process. `m.has_clone` is the sender's verdict on this node.
         is_new_process = self.processes.record(node_id, m.incarnation, has_clone=m.has_clone)
-        # The sender's log may end before what its node id has acknowledged: it may have been restored from a
-        # backup, or a clone may have acknowledged more entries and then stopped. The leader must then rewind.
-        if is_new_process or self.processes.has_clone(node_id):
+        if is_new_process or m.is_restored or self.processes.has_clone(node_id):
             self.raft.replication.on_log_end(node_id, m.last_index)
         if m.cluster_version < self.state_machine.cluster_version:
             log.error(
@@ -376,7 +396,8 @@ class RaftCore:
         if asks_for_vote and (self.processes.is_duplicated() or self.processes.has_clone(node_id)):
             return
         try:
-            self._handlers[type(message)](node_id, message)
+            if not self.catch_up.intercept(node_id, message):
+                self._handlers[type(message)](node_id, message)
         except Exception as error:
             # The handler may have left the state half updated, so continuing could violate safety.
             self.state.stopped = True
@@ -473,6 +494,9 @@ class RaftCore:
 
     def send_snapshot(self, node_id: str) -> None:
         self.snapshot_sending.send_to(node_id)
+
+    def on_conflict(self) -> None:
+        self.catch_up.on_conflict()
 
     def fail(self, reason: str) -> None:
         self.fatal(f"Unexpected failure: {reason} The node is stopping to protect its data.")

@@ -84,6 +84,7 @@ class Syncer(Protocol):
 _FULL = frozenset({errno.ENOSPC, errno.EDQUOT})
 # Running out of file descriptors is treated like a full disk, because it can also be temporary.
 _NO_FILE = _FULL | {errno.EMFILE, errno.ENFILE}
+_COARSEST_TIMESTAMP_SECONDS = 2.0
 
 
 class FolderFile:
@@ -129,7 +130,7 @@ class FolderFile:
 
 
 class FolderDisk:
-    """A `Disk` backed by a real folder, on which this process holds an exclusive lock until `close`.
+    """A `NodeDisk` backed by a real folder, on which this process holds an exclusive lock until `close`.
 
     Raises `ConsensusStartError` if the folder is inaccessible or locked by another process.
     """
@@ -151,6 +152,8 @@ class FolderDisk:
             lock = open_for_update(self.LOCK, folder=self._folder_descriptor)
             self._descriptors.callback(os.close, lock)
             locks.lock(lock, waits=False)
+            # Nothing writes this file, and no program can set the time of a file's last change.
+            self.origin = str(file_status(lock).st_ctime_ns)
         except OSError as error:
             self.close()
             if isinstance(error, BlockingIOError):
@@ -165,6 +168,15 @@ class FolderDisk:
 
     def list(self) -> list[str]:
         return sorted(list_folder(self._folder_descriptor))  # The folder may have been renamed.
+
+    def was_rewritten(self, name: str) -> bool:
+        descriptor = open_for_reading(name, folder=self._folder_descriptor)
+        try:
+            status = file_status(descriptor)
+        finally:
+            os.close(descriptor)
+        # A write sets both times. A backup tool sets the time of modification back afterwards.
+        return status.st_ctime - status.st_mtime > _COARSEST_TIMESTAMP_SECONDS
 
     def open_append(self, name: str) -> FolderFile:
         try:

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 import msgspec
+from msgspec.structs import replace
 
 from cluster.consensus import NodeInfo
 
@@ -32,6 +33,8 @@ class Configuration(msgspec.Struct, frozen=True, array_like=True):
     learners: tuple[NodeInfo, ...] = ()
     # Recently removed nodes, which are notified of their removal when they connect.
     removed: tuple[NodeInfo, ...] = ()
+    # The latest generation of each member whose data was ever restored or copied, by key. See `CatchUp`.
+    generations: dict[str, int] = {}
 
     @property
     def members(self) -> tuple[NodeInfo, ...]:
@@ -47,15 +50,21 @@ class Configuration(msgspec.Struct, frozen=True, array_like=True):
     def is_removed(self, node_id: str) -> bool:
         return any(node.node_id == node_id for node in self.removed)
 
+    def generation_of(self, node: NodeInfo) -> int:
+        return self.generations.get(node.key_fingerprint, 0)
+
+    def with_generation(self, node: NodeInfo, generation: int) -> Configuration:
+        return replace(self, generations=self.generations | {node.key_fingerprint: generation})
+
     def with_learner(self, node: NodeInfo) -> Configuration:
         """Return a copy with `node` added as a learner. The node may reuse the id of a removed node."""
         removed = tuple(other for other in self.removed if other.node_id != node.node_id)
-        return Configuration(self.voters, (*self.learners, node), removed)
+        return replace(self, learners=(*self.learners, node), removed=removed)
 
     def with_voter(self, learner: NodeInfo) -> Configuration:
         """Return a copy in which `learner` is promoted to voter."""
         learners = tuple(other for other in self.learners if other != learner)
-        return Configuration((*self.voters, learner), learners, self.removed)
+        return replace(self, voters=(*self.voters, learner), learners=learners)
 
     def with_address(self, moved: NodeInfo) -> Configuration:
         """Return a copy in which `moved` replaces the member with the same id."""
@@ -63,7 +72,7 @@ class Configuration(msgspec.Struct, frozen=True, array_like=True):
             tuple(moved if node.node_id == moved.node_id else node for node in nodes)
             for nodes in (self.voters, self.learners)
         )
-        return Configuration(voters, learners, self.removed)
+        return replace(self, voters=voters, learners=learners)
 
     def without(self, node: NodeInfo) -> Configuration:
         """Return a copy in which `node` is moved from the members to `removed`."""
@@ -71,6 +80,7 @@ class Configuration(msgspec.Struct, frozen=True, array_like=True):
             tuple(voter for voter in self.voters if voter != node),
             tuple(learner for learner in self.learners if learner != node),
             (*self.removed, node)[-_REMOVED_NODES_MAX:],
+            {key: number for key, number in self.generations.items() if key != node.key_fingerprint},
         )
 
 

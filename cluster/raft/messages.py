@@ -39,6 +39,8 @@ class AppendEntries(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=
     """The time since the leader is last known to have reached a majority; negative if it has not."""
     previous_hash: int = 0
     """The `RunningHash` of the leader's log up to the previous entry; 0 if unknown."""
+    lagging: dict[str, bool] | None = None
+    """The leader's `RaftState.lagging`."""
 
 
 class Ack(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=2):
@@ -64,6 +66,7 @@ class RequestVote(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=3)
     term: int
     last_log_index: int
     last_log_term: int
+    is_unanimous: bool = False  # The candidate promises to lead only with the votes of all voters.
 
 
 class Vote(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=4):
@@ -85,6 +88,7 @@ class PreVote(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=6):
     term: int  # The responder's current term.
     round: int
     granted: bool
+    if_unanimous: bool = False  # The responder is restored, and would vote only in a unanimous election.
 
 
 class TimeoutNow(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=7):
@@ -208,6 +212,10 @@ class Introduction(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=1
     """A random number that identifies the sender's process, and changes on every restart."""
     has_clone: bool = False
     """Whether the sender has seen two processes running with the receiver's node id."""
+    generation: int = 0
+    """The generation in the sender's `Stamp`."""
+    is_restored: bool = False
+    """Whether the sender's data was restored, copied or moved, and has not caught up since."""
 
 
 class ErrorReport(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=20):

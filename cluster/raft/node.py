@@ -25,10 +25,11 @@ from cluster.consensus import (
     ReplicatedStateMachine,
 )
 from cluster.raft.core import RaftCore
-from cluster.raft.disk import Disk, FolderDisk, ThreadSyncer
+from cluster.raft.disk import FolderDisk, ThreadSyncer
 from cluster.raft.proposals.outcomes import STOPPING
 from cluster.raft.runtime import AsyncioRuntime, Runtime
 from cluster.raft.settings import RaftSettings
+from cluster.raft.storage.stamp import NodeDisk
 from cluster.raft.transport.interface import ConnectionEvents, Connections
 from cluster.raft.transport.transport import LinkHooks, Transport
 
@@ -42,7 +43,7 @@ class _LeaderBusyError(MembershipError):
 class Environment(Protocol):
     """A node's disk, clock and transport. Created when the node starts, and closed after it stops."""
 
-    disk: Disk
+    disk: NodeDisk
     runtime: Runtime
 
     def make_connections(self, events: ConnectionEvents) -> Connections: ...
@@ -252,7 +253,7 @@ class _RealEnvironment:
         self._folder = FolderDisk(data_dir)
         loop = asyncio.get_running_loop()
         self._syncer = ThreadSyncer(loop.call_soon_threadsafe)
-        self.disk: Disk = self._folder
+        self.disk: NodeDisk = self._folder
         self.runtime: Runtime = AsyncioRuntime(self._syncer, loop)
         self._settings = settings
         self._host, self._port = listen

@@ -73,9 +73,10 @@ class ReadBarriers:
                 read = _ConfirmedRead(index, next(self._confirmed_numbers), deadline, done)
                 heapq.heappush(self._confirmed, read)
 
-        self._add(deadline, confirmed)
+        self.read_index(deadline, confirmed)
 
-    def _add(self, deadline: float, on_confirmed: OnConfirmed) -> None:
+    def read_index(self, deadline: float, on_confirmed: OnConfirmed) -> None:
+        """Get the commit index of a leader that a majority has confirmed after this call."""
         self._waiting.append(_Read(deadline, on_confirmed))
         self.confirm_soon()
 
@@ -139,12 +140,7 @@ class ReadBarriers:
 
     def _count_responses(self) -> None:
         """Complete the round if a majority has responded."""
-        state = self._state
-        if self._responded is None:
-            return
-        own_vote = 1 if state.is_voter else 0
-        voters = len(state.other_voters) + own_vote
-        if len(self._responded) + own_vote > voters / 2:
+        if self._responded is not None and self._state.reached_by_quorum(True, self._responded.__contains__):
             self._responded = None
             self._end_round(self._round_index)
 
@@ -166,7 +162,7 @@ class ReadBarriers:
         def confirmed(index: int | None) -> None:
             state.host.send(node_id, ReadIndexAck(m.request, index=index or 0, ok=index is not None))
 
-        self._add(self._runtime.now() + state.settings.leader_fallback_seconds, confirmed)
+        self.read_index(self._runtime.now() + state.settings.leader_fallback_seconds, confirmed)
 
     def on_read_index_ack(self, _node_id: str, m: ReadIndexAck) -> None:
         if m.request != self._request:

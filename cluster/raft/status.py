@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Container, Mapping
 from dataclasses import replace
 
-from cluster.consensus import ConsensusStatus, NodeInfo, RaftNodeStatus, Role
+from cluster.consensus import ConsensusStatus, NodeInfo, RaftNodeStatus, Role, Standing
 from cluster.raft.algorithm.raft import Raft
 from cluster.raft.algorithm.syncobj_adapter import CANDIDATE
 from cluster.raft.disk_health import DiskHealth
@@ -27,12 +27,23 @@ def cluster_status(
     if they are connected.
     """
     state, configuration = raft.state, membership.current
+    has_quorum = raft.quorum_age_seconds() <= state.settings.leader_fallback_seconds
+    has_leader = has_quorum and (state.is_leader or state.host.is_connected(state.leader_id or ""))
+    lagging = state.lagging if has_leader else None
     nodes = []
     for info in (*configuration.voters, *configuration.learners):
         node = _node_status(raft, info, is_voter=info in configuration.voters)
+        node = replace(node, standing=_standing(info.node_id, lagging))
         if node.reachable and info.node_id not in silent_nodes:
             version = cluster_versions.get(info.node_id, 0)
-            nodes.append(replace(node, cluster_version=version, disk=disk_health.state_of(info.node_id)))
+            nodes.append(
+                replace(
+                    node,
+                    cluster_version=version,
+                    disk=disk_health.state_of(info.node_id),
+                    is_restored=info.node_id in state.restored_nodes,
+                )
+            )
         else:
             nodes.append(replace(node, reachable=False))
     return ConsensusStatus(
@@ -40,7 +51,7 @@ def cluster_status(
         role=_role(raft, membership),
         term=state.term,
         leader=state.leader_id,
-        quorum=raft.quorum_age_seconds() <= state.settings.leader_fallback_seconds,
+        quorum=has_quorum,
         committed=state.commit_index,
         applied=state.applied_index,
         disk_full=state.disk_full,
@@ -50,6 +61,14 @@ def cluster_status(
         disk_write_age_seconds=disk_health.operation_age_seconds,
         nodes=tuple(nodes),
     )
+
+
+def _standing(node_id: str, lagging: Mapping[str, bool] | None) -> Standing:
+    if lagging is None:
+        return Standing.UNKNOWN
+    if node_id not in lagging:
+        return Standing.CURRENT
+    return Standing.BEHIND if lagging[node_id] else Standing.SILENT
 
 
 def _role(raft: Raft, membership: Membership) -> Role:

@@ -122,14 +122,19 @@ def barrier_failed(status: consensus.ConsensusStatus) -> ProblemError:
     return ProblemError(kinds.UNAVAILABLE, detail, hint=hint, retry_after_seconds=0.2)
 
 
+def _failure(node: consensus.RaftNodeStatus) -> str:
+    node_id = node.info.node_id
+    if not node.reachable or node.standing is consensus.Standing.SILENT:
+        return f"{node_id} is offline"
+    if node.disk is consensus.DiskState.STALLED:
+        return f"the disk of {node_id} is stalled"
+    return f"{node_id} has not caught up"
+
+
 def require_reachable_majority(status: consensus.ConsensusStatus) -> None:
     """Raise a `ProblemError` that names the failed nodes, unless a majority of the voters is reachable and can write."""
     voters = [node for node in status.nodes if node.role is not consensus.Role.LEARNER]
-    failures = [
-        f"the disk of {node.info.node_id} is stalled" if node.reachable else f"{node.info.node_id} is offline"
-        for node in voters
-        if not node.is_working
-    ]
+    failures = [_failure(node) for node in voters if not node.is_working]
     if voters and len(voters) - len(failures) <= len(voters) // 2:
         detail = f"The cluster has no quorum: {', '.join(failures)}."
         raise ProblemError(kinds.UNAVAILABLE, detail, reason=NO_QUORUM, retry_after_seconds=0.2)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from cluster.api.tracker_health import Unready
-from cluster.consensus import ConsensusStatus, DiskState, Role
+from cluster.consensus import ConsensusStatus, DiskState, RaftNodeStatus, Role, Standing
 
 
 def node_fault(status: ConsensusStatus) -> str | None:
@@ -18,4 +18,11 @@ def node_fault(status: ConsensusStatus) -> str | None:
         return "its state differs from the majority's, so it is loading a snapshot from the leader"
     if status.has_clone:
         return Unready.CLONED
-    return None
+    return (status.own and lag_reason(status.own)) or None
+
+
+def lag_reason(node: RaftNodeStatus) -> str:
+    """Return why a member does not keep up with the leader, or "". All nodes that have a leader agree on this."""
+    if node.is_restored:
+        return Unready.RESTORED
+    return Unready.CATCHING_UP if node.standing in (Standing.BEHIND, Standing.SILENT) else ""

@@ -9,7 +9,7 @@ from __future__ import annotations
 import random
 from collections import Counter
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Protocol
 
 from chaos_tests.simulation.clock import Clock
@@ -63,6 +63,7 @@ class Clients:
         self._rng = world.rng
         self._clock = world.clock
         self._requests = 0
+        self._gave_up_at = -1.0
         self.calls: list[Call] = []
         self.acknowledged: dict[bytes, int] = {}  # The revision of each acknowledged write, by command.
         self.min_revision = 0  # The highest revision that any client has seen.
@@ -92,7 +93,12 @@ class Clients:
         self._attempt(Call(kind, command, request, self.min_revision, self._clock.now), self._next_operation)
 
     def _attempt(self, call: Call, on_finished: Callable[[], None]) -> None:
-        awake = [process for process in self._world.processes.values() if process.up]
+        awake = [
+            process for process in self._world.processes.values() if process.up and process.takes_requests
+        ]
+        if call.began < self._gave_up_at:
+            on_finished()
+            return
         if not awake:
             self._clock.later(0.2, lambda: self._attempt(call, on_finished))
             return
@@ -204,7 +210,13 @@ class Clients:
                 )
 
     def forget(self, process: Process) -> None:
-        """Fail the calls to a process that has died, as if the clients saw their connections break."""
+        """Fail the calls to a process that has died or sleeps, as if the clients saw their connections break."""
         for call in self.calls:
             if call.process is process and not call.ended:
-                self._retry_later(call)
+                self.calls = [other for other in self.calls if other is not call]
+                self._retry_later(replace(call))
+                call.ended, call.core = True, None  # A process that wakes still responds to it.
+
+    def give_up(self) -> None:
+        """Retry none of the calls that have begun, because what they have seen is about to be rolled back."""
+        self._gave_up_at = self._clock.now

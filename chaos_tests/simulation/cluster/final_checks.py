@@ -33,7 +33,11 @@ def agreed(world: World) -> bool:
     for process in members:
         if process.core is None or process.state_machine is None:
             return False
-        if process.core.state.leader_id != leader.node_id or process.disk.parts():
+        if (
+            process.core.state.leader_id != leader.node_id
+            or process.disk.parts()
+            or process.core.state.is_restored
+        ):
             return False
         states.add(
             (
@@ -60,7 +64,7 @@ def check(world: World) -> None:
                     f"{process.node_id}: state {state.role} term {state.term} leader {state.leader_id} "
                     f"log {state.first_index}..{state.last_index} commit {state.commit_index} "
                     f"applied {state.applied_index} voter {state.is_voter} full {state.disk_full} "
-                    f"parts {process.disk.parts()}"
+                    f"parts {process.disk.parts()} restored {state.is_restored}"
                 )
             else:
                 parts.append(f"{process.node_id}: down {process.start_error or process.ended or ''}")

@@ -1,4 +1,4 @@
-"""Checks that nodes which report health can do their job: while a majority stays ready, writes succeed."""
+"""Checks that nodes which report health can do their job: each helps to commit, and with a majority, writes succeed."""
 
 from __future__ import annotations
 
@@ -16,6 +16,8 @@ class HealthCheck:
         self._acknowledged = 0  # The number of acknowledged writes at the previous check.
         # Since when each node has been ready without any write being acknowledged, by node id.
         self._ready_since: dict[str, float] = {}
+        # For each node that some status calls ready: a committed index that it has yet to store, and since when.
+        self._awaited: dict[str, tuple[int, float]] = {}
 
     def check(self) -> None:
         """Report a violation if a majority has been ready for `READY_SECONDS`, and no write has succeeded.
@@ -23,6 +25,7 @@ class HealthCheck:
         Call this at least once per second, while the clients are writing.
         """
         world, now = self._world, self._world.clock.now
+        self._check_each_node()
         if world.result.acknowledged != self._acknowledged:
             self._acknowledged = world.result.acknowledged
             self._ready_since.clear()
@@ -38,6 +41,28 @@ class HealthCheck:
             voters = core.membership.current.voter_ids()
             if len(overdue & voters) > len(voters) / 2:
                 world.violation("a ready majority accepts no write", ", ".join(sorted(overdue)))
+
+    def _check_each_node(self) -> None:
+        world, awaited = self._world, {}
+        committed = max(world.entries, default=0)
+        for node_id in sorted(_called_ready(world) & world.processes.keys()):
+            process = world.processes[node_id]
+            index, since = self._awaited.get(node_id, (committed, world.clock.now))
+            if process.awake and not process.has_lost_history and process.durable_index >= index:
+                continue
+            if world.clock.now - since >= READY_SECONDS:
+                world.violation("a ready node does not help to commit", f"{node_id} lacks entry {index}")
+            awaited[node_id] = index, since
+        self._awaited = awaited
+
+
+def _called_ready(world: World) -> set[str]:
+    """Return the nodes that call themselves ready, or that a node with a quorum counts as working."""
+    node_ids = {node_id for node_id, process in world.processes.items() if _is_ready(process)}
+    for process in world.processes.values():
+        if process.core is not None and process.awake and (status := process.core.status()).quorum:
+            node_ids |= {node.info.node_id for node in status.nodes if node.is_working}
+    return node_ids
 
 
 def _is_ready(process: Process) -> bool:

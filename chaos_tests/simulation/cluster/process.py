@@ -64,6 +64,11 @@ class Process:
         self.connections: SimulatedConnections | None = None
         self.started_once = False
         self.damaged = False  # Whether a fault has corrupted or deleted this node's data.
+        self.backups: list[SimulatedDisk] = []
+        self.has_forgotten = False  # Whether it lacks entries that it has acknowledged.
+        self.has_lost_history = False  # Whether it has entries that the others have lost in a rollback.
+        self.has_server_timers_until = 0.0
+        self.takes_requests = True  # False while it sleeps.
         self.safe_index = 0  # The durable index when the process last stopped.
         self.start_error: str | None = None  # Why the node could not start.
         self.ended: str | None = None  # Why the node stopped itself.
@@ -101,7 +106,7 @@ class Process:
         self.runtime, self.syncer, self.state_machine = runtime, syncer, state_machine
         settings = world.settings(self)
         self.checked_commit = 0
-        self.ended = None
+        self.ended, self.takes_requests = None, not self.has_lost_history
         try:
             self.core = RaftCore(
                 settings,

@@ -28,6 +28,7 @@ from cluster.consensus import NodeInfo
 from cluster.raft.core import RaftCore
 from cluster.raft.messages import Message
 from cluster.raft.settings import RaftSettings
+from cluster.raft.storage.stamp import CONFLICT_MESSAGE
 
 CLUSTER = "simulated"
 
@@ -61,6 +62,7 @@ class World:
         self.contents: dict[int, bytes] = {}  # The command that produced each revision.
         self.clients = Clients(self)
         self.faults_over = False
+        self.when_faults_end: list[Callable[[], None]] = []
         self.steady_term: int | None = None  # While set, a leader in any other term is a violation.
         self.no_snapshot_needed = False  # While set, sending a snapshot is a violation.
         # Callbacks that see every delivered message, by the name of the fault that registered them.
@@ -92,6 +94,8 @@ class World:
 
     def new_state_machine(self, process: Process) -> SimulatedStateMachine:
         def applied(revision: int, chain: int, command: bytes) -> None:
+            if process.has_lost_history:
+                return
             if self.chains.setdefault(revision, chain) != chain:
                 self.violation("state machines differ", f"{process.node_id} at revision {revision}")
             self.contents.setdefault(revision, command)
@@ -118,6 +122,17 @@ class World:
         self.log("violation", kind)
         raise ViolationError(kind)
 
+    def at_the_latest(self, seconds: float, action: Callable[[], None]) -> None:
+        """Run `action` once: after `seconds`, or when the faults end."""
+
+        def run() -> None:
+            if run in self.when_faults_end:
+                self.when_faults_end.remove(run)
+                action()
+
+        self.when_faults_end.append(run)
+        self.clock.later(seconds, run)
+
     # -- process lifecycle
 
     def kill(self, process: Process) -> None:
@@ -135,7 +150,7 @@ class World:
         process.disk.power_lost()
 
     def node_ended(self, process: Process, reason: str) -> None:
-        """Handle a node that stopped itself. Only a removal or a disk failure is a valid reason."""
+        """Handle a node that stopped itself. Only a removal, a disk failure or a real conflict is a valid reason."""
         self.log("ended", process.node_id, reason)
         core = process.core
         if core is not None and core.membership.is_removed:
@@ -143,14 +158,16 @@ class World:
         elif "disk failed" in reason.lower():
             self.fault_counts["ended_by_failed_sync"] += 1
             process.disk.after_failed_sync()
+        elif reason == CONFLICT_MESSAGE and process.has_lost_history:
+            self.fault_counts["ended_by_conflict"] += 1
         else:
             self.violation("node stopped unexpectedly", f"{process.node_id}: {reason}")
         self.clients.forget(process)
         process.stop()
 
     def restart(self, process: Process) -> None:
-        if not process.up and process.start_error is None and process.node_id in self.processes:
-            if process.ended is not None and "removed" in process.ended:
+        if not process.up and process.start_error is None and self.processes.get(process.node_id) is process:
+            if process.ended is not None and ("removed" in process.ended or process.has_lost_history):
                 return
             process.start()
 
@@ -262,9 +279,11 @@ class World:
     def check(self, process: Process) -> None:
         """Check Election Safety and State Machine Safety (Raft paper, figure 3), and the scenario's own invariants."""
         core = process.core
-        if core is None:
+        if core is None or process.has_lost_history:
             return
         state = core.state
+        if process.has_forgotten and state.journal.synced_index >= max(self.entries, default=0):
+            process.has_forgotten = False
         if state.is_leader:
             first = self.leaders.setdefault(state.term, process.node_id)
             if first != process.node_id:

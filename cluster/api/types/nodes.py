@@ -21,7 +21,8 @@ class NodeView(FrozenStruct):
     )
     raft: str  # The node's Raft address.
     role: Literal["leader", "follower", "candidate", "learner", "removed"]
-    reachable: bool  # Whether it is connected to the responding node or, if it is in a home, to one that is.
+    # Whether it is connected to the responding node or, if it is in a home, to one that is, and responds to the leader.
+    reachable: bool
     applied: int  # The index of the last applied Raft entry.
     committed: int  # The index of the last committed Raft entry.
     key_fingerprint: str = ""  # Lets peers recognize the node after its address has changed.
@@ -38,6 +39,7 @@ class NodeView(FrozenStruct):
     user: str = ""
     device: str = ""
     is_disk_full: bool = False  # Only the leader knows this. It is withheld from callers outside the team.
+    reason: str = ""  # Why it does not keep up with the leader. Empty if it does, or if that is unknown.
 
     @property
     def is_in_home(self) -> bool:
@@ -75,6 +77,8 @@ class StatusResponse(ApiResponse):
     space_used_percent: int | None = None
     # For operators and nodes: the Raft addresses of the nodes that have used an invite but have not joined, by id.
     joining: dict[str, str] = msgspec.field(default_factory=dict)
+    # For the team: the ids of the nodes that still run the cluster from which this one was restored.
+    other_cluster: list[str] = []
 
 
 @Route("GET", "/v1/status", Access.OPEN)

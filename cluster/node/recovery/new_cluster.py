@@ -27,6 +27,7 @@ from cluster.api.certificates import (
     read_file,
 )
 from cluster.api.snapshot_file import SnapshotDescription
+from cluster.api.tracker_health import Unready
 from cluster.client.address_updates import STATUS_SECONDS_MAX
 from cluster.client.client import FoundNode, TrackerClient
 from cluster.consensus import ConsensusStartError, NodeInfo
@@ -215,8 +216,8 @@ async def _check_quorum_is_lost(config: NodeConfig, old: SavedState) -> None:
     if not others:
         return
     reachable = await _reachable_nodes(config, old.cluster_id, others)
-    has_majority = (len(reachable) + 1) * 2 > len(old.members)  # This node counts too.
-    if not reachable or not has_majority:
+    votes = sum(reachable.values()) + config.folder.can_vote()
+    if not reachable or (votes * 2 <= len(old.members) and len(reachable) < len(others)):
         return  # The quorum is lost, so the recovery may proceed.
     names = " and ".join(reachable)
     raise NodeConflictError(
@@ -226,8 +227,10 @@ async def _check_quorum_is_lost(config: NodeConfig, old: SavedState) -> None:
     )
 
 
-async def _reachable_nodes(config: NodeConfig, cluster_id: str, others: Sequence[NodeInfo]) -> list[str]:
-    """Return the ids of the nodes in `others` that respond as members of this cluster."""
+async def _reachable_nodes(
+    config: NodeConfig, cluster_id: str, others: Sequence[NodeInfo]
+) -> dict[str, bool]:
+    """Return the nodes in `others` that respond as members of this cluster, by id, and whether each can vote."""
     book, hints = config.folder.address_book(), config.folder.hints()
     async with TrackerClient([node.http for node in others], ca=config.folder.ca) as client:
         searches = [
@@ -240,6 +243,8 @@ async def _reachable_nodes(config: NodeConfig, cluster_id: str, others: Sequence
             for node in others
         ]
         results = await asyncio.gather(*searches, return_exceptions=True)
-    return [
-        node.node_id for node, result in zip(others, results, strict=True) if isinstance(result, FoundNode)
-    ]
+    return {
+        node.node_id: result.status.reason != Unready.RESTORED
+        for node, result in zip(others, results, strict=True)
+        if isinstance(result, FoundNode)
+    }

@@ -7,6 +7,9 @@ leader.
 A node with a full disk cannot persist a vote, and so neither votes nor stands. A node with a stalled disk votes,
 but does not stand.
 
+A restored node (see `CatchUp`) takes part only in a *unanimous* election, in which the candidate needs the votes of
+all voters. The winner then has every committed entry that any of them still has.
+
 A node that is still syncing its term or vote neither stands nor grants a pre-vote. Otherwise, with disks that are
 slower than the election timeout, each election would be replaced by the next before its votes were durable.
 """
@@ -33,7 +36,8 @@ class Elections:
         self._leader_contact_at: float | None = None
         self._deadline = 0.0  # When the election timeout expires, in monotonic seconds.
         self._pre_vote_round = 0  # Identifies the current pre-vote, so that late responses are ignored.
-        self._pre_votes: set[str] = set()
+        self._pre_votes: dict[str, bool] = {}  # By node id: whether the grant holds for an ordinary election.
+        self._is_unanimous = False  # Whether this node's latest election needs all votes.
         self._votes: set[str] = set()  # `state.count_vote` does not detect duplicates.
         self.reset_timer()
 
@@ -67,9 +71,9 @@ class Elections:
         if not state.may_stand or not state.journal.is_term_synced:
             return
         self._pre_vote_round += 1
-        self._pre_votes = set()
+        self._pre_votes = {}
         if not state.other_voters:
-            self._start_election()
+            self._start_election(is_unanimous=True)
             return
         if state.settings.has_home_timers:
             self._deadline = now + self._runtime.random.uniform(*_PRE_VOTE_RETRY_SECONDS)
@@ -90,48 +94,52 @@ class Elections:
         # `m.term` is the term in which the sender would stand. A pre-vote changes no state on this node.
         can_vote = not state.disk_full and state.journal.is_term_synced
         granted = m.term > state.term and up_to_date and not has_leader and can_vote
-        state.host.send(node_id, PreVote(state.term, m.round, granted))
+        is_restored = state.is_restored
+        state.host.send(
+            node_id, PreVote(state.term, m.round, granted and not is_restored, granted and is_restored)
+        )
 
     def on_pre_vote(self, node_id: str, m: PreVote) -> None:
-        """Count a pre-vote, and start the election once a majority has granted one."""
+        """Count a pre-vote, and start the election once enough voters have granted one."""
         state = self._state
         if m.term > state.term:
             state.step_down(m.term)
             return
         if (
-            not m.granted
+            not (m.granted or m.if_unanimous)
             or m.round != self._pre_vote_round
             or state.is_leader
             or node_id in self._pre_votes
             or node_id not in state.other_voters
         ):
             return
-        self._pre_votes.add(node_id)
+        self._pre_votes[node_id] = m.granted
         # Both counts include this node, which was a voter when it began the round.
-        granted, voters = len(self._pre_votes) + 1, len(state.other_voters) + 1
-        if granted > voters / 2:
+        granted, voters = sum(self._pre_votes.values()) + 1, len(state.other_voters) + 1
+        has_majority = granted > voters / 2 and not state.is_restored
+        if has_majority or self._pre_votes.keys() >= set(state.other_voters):
             self._pre_vote_round += 1  # End the round, so that a later grant cannot start another election.
             self.reset_timer()
-            self._start_election()
+            self._start_election(is_unanimous=not has_majority)
 
     def on_timeout_now(self, node_id: str, m: TimeoutNow) -> None:
         """Start an election without a pre-vote, because the leader is transferring leadership (Raft thesis, 3.10)."""
         state = self._state
         if m.term == state.term and node_id == state.leader_id and state.may_stand:
             self.reset_timer()
-            self._start_election()
+            self._start_election(is_unanimous=state.is_restored)
 
-    def _start_election(self) -> None:
+    def _start_election(self, *, is_unanimous: bool) -> None:
         """Become a candidate in a new term, and request votes once this node's own vote is durable."""
         state = self._state
-        self._votes = set()
+        self._votes, self._is_unanimous = set(), is_unanimous
         try:
             state.become_candidate()
         except DiskFullError:
             state.set_disk_full(True)
             state.notify_if_changed()
             return
-        message = RequestVote(state.term, state.last_index, state.last_term)
+        message = RequestVote(state.term, state.last_index, state.last_term, is_unanimous)
 
         def ask_for_votes() -> None:
             if state.role != CANDIDATE:
@@ -151,6 +159,8 @@ class Elections:
         state = self._state
         if state.disk_full:
             return  # The vote could not be persisted.
+        if state.is_restored and not m.is_unanimous:
+            return
         if m.term == state.term and state.leader_id is not None:
             # This term already has a leader. The candidate may be a reinstalled node that voted in this term
             # before.
@@ -169,6 +179,9 @@ class Elections:
         if voter_id in self._votes:
             return
         self._votes.add(voter_id)
+        state = self._state
+        if self._is_unanimous and not self._votes >= {state.node_id, *state.other_voters}:
+            return
         # True for the winning vote. This node is then already the leader, and has appended its no-op entry.
-        if self._state.count_vote(voter_id):
+        if any(map(state.count_vote, sorted(self._votes) if self._is_unanimous else [voter_id])):
             self._replication.start_leading()

@@ -7,11 +7,12 @@ A hash of 0 means unknown. Every response echoes the request's `sent_at`, a time
 
 from __future__ import annotations
 
+from itertools import chain
+
 from cluster.raft.algorithm.elections import Elections
 from cluster.raft.algorithm.state import RaftState
 from cluster.raft.disk import DiskFullError
 from cluster.raft.messages import Ack, AppendEntries, Entry, index_of
-from trimaran.hints import command_line
 
 
 class Follower:
@@ -41,7 +42,11 @@ class Follower:
         if m.term < state.term:
             self.reject(node_id, m.sent_at)  # The response tells a deposed leader about the newer term.
             return
+        if self._contradicts_committed(m) or self._violates_log_matching(m):
+            state.host.on_conflict()
+            return
         self._elections.on_leader_contact()
+        state.lagging = m.lagging
         # The leader stops sending entries to a node that acknowledges none. Such a node must not report a quorum,
         # which its clients take as proof that it is up to date.
         is_lagging = state.is_stalled and m.commit_index > m.previous_index + len(m.entries)
@@ -56,20 +61,6 @@ class Follower:
         # message covers. The log may be longer, but only entries up to `verified` may be committed or
         # acknowledged.
         previous_index, previous_term, entries, verified = self._new_entries(m)
-        # If the consistency check passes, `entries` replace everything after `previous_index`. That must not
-        # include a committed entry, which Raft rules out unless a node lost data.
-        is_before_commit = previous_index < min(state.commit_index, state.last_index)
-        overwrites_committed = (
-            bool(entries) and is_before_commit and state.has_entry(previous_index, previous_term)
-        )
-        if overwrites_committed or self._violates_log_matching(m):
-            state.host.fatal(
-                f"This node's log conflicts with the log of the leader {node_id}: one of them was restored from an old backup. "
-                f"If the other nodes are healthy, replace this node: `{command_line('cluster remove', 'NODE')}`, then `{command_line('invite create', tracker=True)}`. "
-                "If all nodes were restored from backups, start a new cluster from the most complete one: "
-                f"`{command_line('tracker doctor', 'DIR')}`, then `{command_line('tracker restore', 'DIR')}`."
-            )
-            return
         committed_before, commit_index = state.commit_index, min(m.commit_index, verified)
         try:
             if state.append_entries(node_id, m.term, previous_index, previous_term, entries, commit_index):
@@ -117,6 +108,21 @@ class Follower:
                 previous_index = last
             previous_term = state.term_at(previous_index)
         return previous_index, previous_term, entries, verified
+
+    def _contradicts_committed(self, m: AppendEntries) -> bool:
+        """Whether the leader lacks an entry that this node has committed, which violates Leader Completeness.
+
+        Raft rules this out unless a node has lost entries that it acknowledged.
+        """
+        state = self._state
+        for _, index, term in chain([(b"", m.previous_index, m.previous_term)], m.entries):
+            if index > state.commit_index:
+                break
+            # Of a compacted entry, it is only known that its term is no later than that of the first one.
+            own_term = state.term_at(max(index, state.first_index))
+            if term > own_term or (term < own_term and index >= state.first_index):
+                return True
+        return False
 
     def _violates_log_matching(self, m: AppendEntries) -> bool:
         """Whether the message violates the Log Matching Property: same index and term, but different contents.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from dataclasses import dataclass, field
+from math import inf
 
 
 @dataclass(slots=True, kw_only=True)
@@ -18,6 +19,9 @@ class Progress:
     commit_sent: int = 0  # The highest commit index sent to the follower.
     reset_at: float | None = None  # When `next_index` was last rewound.
     disk_full: bool = False
+    # The leader's commit index, as of the last time at which the follower had reached the previous value.
+    awaited_index: int = 0
+    awaited_since: float = inf
     # (last index, size in bytes) of each unacknowledged AppendEntries, oldest first.
     in_flight: deque[tuple[int, int]] = field(default_factory=deque)
     in_flight_bytes: int = 0

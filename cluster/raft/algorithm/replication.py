@@ -37,6 +37,7 @@ class Replication:
             # Begin with the no-op entry. Counting the election as a contact gives each follower
             # `leader_fallback_seconds` to respond before this leader steps down.
             state.progress[node_id] = Progress(next_index=state.last_index, since=now, contact_at=now)
+        self._update_lagging(now)
         self._send_to_all()
         self._heartbeat_at = now
         self._sync_and_count()
@@ -56,22 +57,27 @@ class Replication:
         if now - self.quorum_contact_at() > self._state.settings.leader_fallback_seconds:
             self._state.step_down()
             self._state.host.on_quorum_lost()
-        elif now - self._heartbeat_at >= self._state.settings.heartbeat_seconds:
+        elif self._update_lagging(now) or now - self._heartbeat_at >= self._state.settings.heartbeat_seconds:
             self._heartbeat_at = now
             self._send_to_all(heartbeat=True)
 
+    def _update_lagging(self, now: float) -> bool:
+        """Determine which members do not keep up, and return whether that has changed."""
+        state, before = self._state, self._state.lagging
+        for progress in state.progress.values():
+            if progress.match_index >= progress.awaited_index:
+                progress.awaited_index, progress.awaited_since = state.commit_index, now
+        state.lagging = {
+            node_id: state.is_reachable(node_id) for node_id in state.others if not state.keeps_up(node_id)
+        }
+        return state.lagging != before
+
     def quorum_contact_at(self) -> float:
-        """Return the latest time at which a majority is known to have been reachable; -inf if there is none."""
+        """Return the latest time at which a majority is known to have been reachable."""
         state = self._state
-        # This node is counted in the cluster size even if it is no longer a voter. That can only make the
-        # majority larger than the one in `_advance_commit`, and the result earlier.
-        majority = (len(state.other_voters) + 1) // 2 + 1
-        followers_needed = majority - 1 if state.is_voter else majority
-        if not followers_needed:
-            return self._runtime.now()
-        contacts = sorted(state.progress[node_id].contact_at for node_id in state.other_voters)
-        # `followers_needed` followers have been in contact at or after the n-th latest of these times.
-        return contacts[-followers_needed] if len(contacts) >= followers_needed else -math.inf
+        return state.reached_by_quorum(
+            self._runtime.now(), lambda node_id: state.progress[node_id].contact_at
+        )
 
     def is_majority_full(self) -> bool:
         """Whether so many followers have full disks that nothing can be committed."""
@@ -151,7 +157,6 @@ class Replication:
         state = self._state
         now = self._runtime.now()
         previous_index = min(previous_index, state.last_index)
-        quorum_age = now - self.quorum_contact_at()
         message = AppendEntries(
             term=state.term,
             commit_index=state.commit_index,
@@ -159,9 +164,9 @@ class Replication:
             previous_term=state.term_at(previous_index),
             entries=entries,
             sent_at=now,
-            # A negative age tells the follower that no majority has been reached.
-            quorum_age_seconds=quorum_age if math.isfinite(quorum_age) else -1.0,
+            quorum_age_seconds=max(0.0, now - self.quorum_contact_at()),
             previous_hash=state.journal.hash_at(previous_index),
+            lagging=state.lagging,
         )
         if not state.host.send(node_id, message):
             return False
@@ -212,25 +217,24 @@ class Replication:
             self._send(node_id)
 
     def on_log_end(self, node_id: str, last_index: int) -> None:
-        """Rewind a follower that has lost acknowledged entries, for example after a restore from an old backup.
+        """Forget what a follower has acknowledged, because another process or copy of it may have done that.
 
-        `RaftCore` calls this when a new or cloned process of the follower announces its `last_index`. This is
-        the only case in which `match_index` decreases within a term.
-
-        Once another follower has these entries, the cluster is as safe as with any lagging follower.
+        `last_index` is the end of the log that the follower has announced. This is the only case in which
+        `match_index` decreases within a term.
         """
         progress = self._state.progress.get(node_id)
-        if not self._state.is_leader or progress is None or not 0 <= last_index < progress.match_index:
+        if not self._state.is_leader or progress is None or not progress.match_index or last_index < 0:
             return
-        log.warning(
-            "node %s lost the acknowledged entries %d to %d, resending them: its data folder was restored from an "
-            "old backup, or its disk loses synced writes",
-            node_id,
-            last_index + 1,
-            progress.match_index,
-        )
+        if last_index < progress.match_index:
+            log.warning(
+                "node %s lost the acknowledged entries %d to %d, resending them: its data folder was restored from "
+                "an old backup, or its disk loses synced writes",
+                node_id,
+                last_index + 1,
+                progress.match_index,
+            )
+        progress.next_index = min(last_index, progress.match_index) + 1
         progress.match_index = 0
-        progress.next_index = last_index + 1
         progress.clear_in_flight()
 
     def _sync_and_count(self) -> None:
@@ -244,14 +248,7 @@ class Replication:
         state = self._state
         if state.stopped or not state.is_leader:
             return
-        synced = [state.progress[node_id].match_index for node_id in state.other_voters]
-        if state.is_voter:
-            synced.append(state.journal.synced_index)
-        if not synced:
-            return
-        majority = len(synced) // 2 + 1
-        # The n-th highest index is on the disks of at least n voters.
-        index = min(sorted(synced)[-majority], state.last_index)
+        index = min(state.reached_by_quorum(state.journal.synced_index, state.match_index), state.last_index)
         if index > state.commit_index and state.term_at(index) == state.term:
             state.set_commit_index(index)
             state.host.on_committed()

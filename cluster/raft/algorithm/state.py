@@ -18,6 +18,9 @@ from cluster.raft.runtime import Runtime
 from cluster.raft.settings import RaftSettings
 from cluster.raft.storage.journal import Journal
 
+# How long a follower may lack a committed entry. Equally slow disks can differ by several seconds.
+_LAG_SECONDS_MAX = 10.0
+
 
 class RaftHost(Protocol):
     """The algorithm's interface to the network, the state machine and the node's other components."""
@@ -51,6 +54,9 @@ class RaftHost(Protocol):
     def on_quorum_lost(self) -> None:
         """Called when this leader has stepped down because no majority responds."""
 
+    def on_conflict(self) -> None:
+        """Called when the leader's log contradicts what this node has committed or acknowledged."""
+
     def fatal(self, reason: str) -> None:
         """Stop the node. `reason` is shown to the operator as it is."""
 
@@ -72,6 +78,10 @@ class RaftState(SyncObjAdapter):
         self.stopped = False
         self.disk_full = False
         self.stalled_nodes: set[str] = set()  # The members with a stalled disk, which may include this node.
+        self.restored_nodes: set[str] = set()  # The members that may have forgotten data. See `CatchUp`.
+        self.is_emptied = False  # This node is restored, and its configuration may be any earlier one.
+        # The members that do not keep up, each with whether it still responds. A follower has this from the leader.
+        self.lagging: dict[str, bool] | None = None
         # While the state machine differs from the majority's, no entries are applied.
         self.is_diverged = False
         self.is_voter = False
@@ -87,9 +97,13 @@ class RaftState(SyncObjAdapter):
         return self.node_id in self.stalled_nodes
 
     @property
+    def is_restored(self) -> bool:
+        return self.node_id in self.restored_nodes
+
+    @property
     def may_stand(self) -> bool:
         """Whether this node may stand for election."""
-        return self.is_voter and not self.disk_full and not self.is_stalled
+        return self.is_voter and not self.disk_full and not self.is_stalled and not self.is_emptied
 
     @property
     def has_committed_in_term(self) -> bool:
@@ -100,6 +114,18 @@ class RaftState(SyncObjAdapter):
     def is_acting_leader(self) -> bool:
         """Whether this leader has applied an entry of its term, so its state machine is current."""
         return self.is_leader and self.noop_index is not None and self.applied_index >= self.noop_index
+
+    def reached_by_quorum[T: float](self, own: T, of_other: Callable[[str], T]) -> T:
+        """Return the highest value that a majority of the voters has reached. `own` is this node's value.
+
+        A restored node counts only if all voters have reached the value.
+        """
+        values = {node_id: of_other(node_id) for node_id in self.other_voters}
+        if self.is_voter:
+            values[self.node_id] = own
+        majority = len(values) // 2 + 1
+        intact = sorted(value for node_id, value in values.items() if node_id not in self.restored_nodes)
+        return intact[-majority] if len(intact) >= majority else min(values.values(), default=own)
 
     def match_index(self, node_id: str) -> int:
         """Return the index up to which a follower's durable log matches the leader's; 0 if unknown."""
@@ -112,6 +138,14 @@ class RaftState(SyncObjAdapter):
         if progress is None or not self.host.is_connected(node_id):
             return False
         return self.runtime.now() - progress.contact_at < self.settings.leader_fallback_seconds
+
+    def keeps_up(self, node_id: str) -> bool:
+        """Whether a node responds to this leader, stores its entries in time, and could elect the next leader."""
+        if not self.is_reachable(node_id) or node_id in self.restored_nodes:
+            return False
+        progress = self.progress[node_id]
+        is_late = self.runtime.now() - progress.awaited_since > _LAG_SECONDS_MAX
+        return not progress.disk_full and not (is_late and progress.match_index < progress.awaited_index)
 
     def set_members(self, voters: Iterable[NodeInfo], learners: Iterable[NodeInfo]) -> None:
         """Activate a configuration. Learners receive the log but do not count towards majorities."""

@@ -90,7 +90,7 @@ class MembershipChanges:
         elif rejection is None and found is not None and found in current.voters:
             remaining = [voter.node_id for voter in current.voters if voter.node_id != node_id]
             reachable = sum(
-                voter == self._state.node_id or self._state.is_reachable(voter) for voter in remaining
+                voter == self._state.node_id or self._state.keeps_up(voter) for voter in remaining
             )
             if reachable <= len(remaining) / 2:
                 rejection = f"Removing {node_id} would leave no majority of reachable nodes."
@@ -126,6 +126,11 @@ class MembershipChanges:
         if self._transfer.is_running:
             return "A leadership transfer is in progress. Try again in a moment."
         return None
+
+    def try_to_append(self, configuration: Configuration) -> None:
+        """Append a configuration with the same members, unless no change can start now."""
+        if self._reason_to_reject() is None:
+            self._append(configuration)
 
     def _append(self, configuration: Configuration) -> bool:
         """Append a configuration entry to the log. Return False if the disk is full."""
@@ -165,7 +170,7 @@ class MembershipChanges:
             has_caught_up = (
                 match_index > 0 and match_index + state.settings.learner_lag_entries > state.last_index
             )
-            if has_caught_up and state.is_reachable(node.node_id):
+            if has_caught_up and state.keeps_up(node.node_id):
                 self._append(current.with_voter(node))
                 return
 

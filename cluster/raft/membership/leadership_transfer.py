@@ -77,6 +77,9 @@ class LeadershipTransfer:
         elif successor in state.stalled_nodes:
             on_outcome("refused", f"The disk of node {successor} is stalled.")
             return
+        elif not state.keeps_up(successor):
+            on_outcome("refused", f"Node {successor} does not keep up with the leader.")
+            return
         paused_until = state.runtime.now() + state.settings.transfer_seconds_max
         deadline = min(deadline, paused_until + _ELECTION_SECONDS_MAX)
         self._transfer = _Transfer(successor, state.term, paused_until, deadline, on_outcome)
@@ -88,9 +91,7 @@ class LeadershipTransfer:
         candidates = [
             voter
             for voter in state.other_voters
-            if state.is_reachable(voter)
-            and not state.progress[voter].disk_full
-            and voter not in state.stalled_nodes
+            if state.keeps_up(voter) and voter not in state.stalled_nodes
         ]
         return max(candidates, key=lambda voter: (state.match_index(voter), voter), default=None)
 

@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 from cluster.consensus import NodeInfo
 from cluster.raft.algorithm.state import RaftState
-from cluster.raft.entries import CONFIGURATION, Configuration, decode_configuration, encode_configuration
+from cluster.raft.entries import CONFIGURATION, Configuration, decode_configuration
 from cluster.raft.membership.member_connections import MemberConnections
 from cluster.raft.messages import Introduction, Removed
 from cluster.raft.transport.interface import Connections
@@ -107,19 +107,6 @@ class Membership:
             if known is not None and known.key_fingerprint == node.key_fingerprint:
                 members = members.with_address(node)
         self.connections.update(members)
-
-    def introduction(
-        self, cluster_version: int, wall_ms: int, incarnation: int, *, has_clone: bool
-    ) -> Introduction:
-        return Introduction(
-            self.current_index,
-            encode_configuration(self.current),
-            cluster_version,
-            wall_ms,
-            self._state.last_index,
-            incarnation,
-            has_clone,
-        )
 
     def on_introduction(self, node_id: str, m: Introduction) -> None:
         """Accept connections from the members that another member announces, and dial their new addresses.

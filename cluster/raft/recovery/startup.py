@@ -10,7 +10,6 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from cluster.consensus import ConsensusStartError, ReplicatedStateMachine
-from cluster.raft.disk import Disk
 from cluster.raft.entries import Configuration, decode_snapshot_configuration, encode_configuration
 from cluster.raft.runtime import Runtime
 from cluster.raft.settings import RaftSettings
@@ -18,9 +17,11 @@ from cluster.raft.storage.journal import Journal
 from cluster.raft.storage.journal_format import Identity
 from cluster.raft.storage.snapshot_format import SnapshotDamagedError, SnapshotMeta
 from cluster.raft.storage.snapshot_store import SnapshotStore
+from cluster.raft.storage.stamp import NodeDisk, Stamp, check_stamp
 
 
 class RecoveredNode(NamedTuple):
+    stamp: Stamp
     journal: Journal
     snapshots: SnapshotStore
     snapshot_index: int
@@ -31,7 +32,7 @@ class RecoveredNode(NamedTuple):
 
 def recover(
     settings: RaftSettings,
-    disk: Disk,
+    disk: NodeDisk,
     runtime: Runtime,
     state_machine: ReplicatedStateMachine,
     *,
@@ -43,6 +44,7 @@ def recover(
 
     Raises `ConsensusStartError` if the data folder is unsafe to use.
     """
+    stamp = check_stamp(disk, runtime)
     snapshots = SnapshotStore.open(
         disk, runtime, cluster_id=settings.cluster_id, piece_bytes=settings.snapshot_chunk_bytes
     )
@@ -64,14 +66,18 @@ def recover(
     journal.flush()
     if meta is not None:
         load_snapshot(snapshots.read, meta, state_machine, settings.snapshot_chunk_bytes)
-        return RecoveredNode(journal, snapshots, meta.index, decode_snapshot_configuration(meta.config))
+        return RecoveredNode(
+            stamp, journal, snapshots, meta.index, decode_snapshot_configuration(meta.config)
+        )
     if journal.first_index > 1:
         raise ConsensusStartError(
             f"The log starts at entry {journal.first_index}, but the snapshot of the entries before it is missing. "
             "Restore the data folder from a backup taken while the node was stopped, or remove the node from the cluster, "
             "empty its data folder and add it again as a new node."
         )
-    return RecoveredNode(journal, snapshots, snapshot_index=0, configuration=Configuration(settings.founders))
+    return RecoveredNode(
+        stamp, journal, snapshots, snapshot_index=0, configuration=Configuration(settings.founders)
+    )
 
 
 def _fit_to_snapshot(journal: Journal, meta: SnapshotMeta) -> None:

@@ -31,6 +31,7 @@ from cluster.client.faults import (
 )
 from cluster.client.survey import ClusterStatus, fetch_status
 from cluster.node.config import load_config
+from cluster.node.data_folder import DataFolder
 from cluster.node.local_cluster import log_file
 from peer.embedded_tracker.node import (
     has_tracker_moved,
@@ -96,6 +97,7 @@ class _Device(NamedTuple):
     has_network: bool
     stopped_tracker_log: Path | None  # None unless the home has a tracker whose process is not running.
     lost_contact: Diagnosis | None
+    has_conflict: bool = False  # Whether that is why the home's tracker has stopped.
 
 
 _running_checks: Final[dict[Host, asyncio.Task[Health]]] = {}
@@ -192,11 +194,24 @@ def _examine_device(home: Path) -> _Device:
     reader = Reader(signed_in_user(home) or "", tracker_node_id(home))
     is_stopped = reader.node_id is not None and lock_holder(tracker_folder(home)) is None
     log = log_file(load_config(tracker_folder(home))) if is_stopped else None
-    return _Device(reader, load_cluster(home), has_network(), log, lost_contact(home))
+    return _Device(
+        reader,
+        load_cluster(home),
+        has_network(),
+        log,
+        lost_contact(home),
+        DataFolder(tracker_folder(home)).has_conflict(),
+    )
 
 
 def _with_local_cause(problem: Diagnosis, device: _Device, urls: Sequence[str]) -> Diagnosis:
     """Replace or extend a problem with what this device knows about itself."""
+    if problem.code == Fault.TRACKER_STOPPED and device.has_conflict:
+        own = [Location(device.reader.node_id or "", is_in_home=True)]
+        keep = f"To keep the changes instead, start a new cluster from it: {command_line('tracker restore')}"
+        return describe_fault(
+            Fault.TRACKER_CONFLICT, own, device.reader, stops_sync=problem.stops_sync, details=[keep]
+        )
     if problem.code == Fault.TRACKER_STOPPED:
         return replace(problem, details=[f"Its log is {device.stopped_tracker_log}"])
     is_remote = problem.code == Fault.TRACKER_MOVED or (

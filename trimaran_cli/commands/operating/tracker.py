@@ -33,6 +33,7 @@ from trimaran_cli.operator_access import given_flags
 from trimaran_cli.output import Output
 
 from .tracker_doctor import doctor
+from .tracker_rejoin import rejoin
 from .tracker_restore import restore
 
 app = App(name="tracker", help="Create a cluster of trackers, and run its nodes.")
@@ -221,6 +222,7 @@ def run(
 
 app.command(doctor)
 app.command(restore)
+app.command(rejoin)
 
 
 def _print_cluster(out: Output, cluster: LocalCluster, all_nodes: list[RunningNode]) -> None:

@@ -3,7 +3,8 @@ from __future__ import annotations
 import asyncio
 import os
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import asynccontextmanager, nullcontext
 from functools import partial
 from pathlib import Path
 from typing import Annotated, Any
@@ -19,8 +20,8 @@ from peer.home.home import last_signed_in_user
 from state_machine.restored_access import list_access, revoke_access
 from state_machine.schema.timestamps import rfc3339
 from trimaran.daemon.connection import ask_to_exit
-from trimaran.daemon.lifecycle import has_daemon
-from trimaran.errors import ConflictError, usage_error
+from trimaran.daemon.lifecycle import has_daemon, stop_daemon
+from trimaran.errors import usage_error
 from trimaran.formatting import format_time
 from trimaran.hints import command_line
 from trimaran.home import expand_path, has_tracker, record_data_folder, saved_ca_path, tracker_folder
@@ -51,7 +52,8 @@ async def restore(
     """Create a new single-node cluster from a surviving node or a snapshot, after a majority of the nodes is lost.
 
     Never use it while the other nodes are only offline: when they return there are two clusters. Users, groups and
-    logins are preserved, and the old nodes cannot rejoin. The command can be repeated after an interruption.
+    logins are preserved, and the old nodes cannot rejoin. The command can be repeated after an interruption. A home's daemon
+    is restarted.
 
     A node's data directory is restored in place, unless a majority of its cluster still works. If several nodes
     survive, compare them with `trimaran tracker doctor DIR`, and pick the highest term, then the highest entry.
@@ -91,12 +93,8 @@ async def restore(
     flags = given_flags(http=http, raft=raft)
     if is_home_tracker:
         await asyncio.to_thread(ask_to_exit, home, if_idle=True)  # The daemon's process may be lingering.
-    if is_home_tracker and has_daemon(home):
-        raise ConflictError(
-            "This home's daemon is running. Nothing was done.",
-            code="conflict",
-            hint=f"Stop it first: {command_line('stop')}",
-        )
+    is_running = is_home_tracker and has_daemon(home)
+    pause = _without_daemon(common) if is_running else nullcontext()
     if DataFolder(path).cluster.exists():
         if node_id or ca_key or new_ca or target.resolve() != path.resolve():
             raise usage_error(
@@ -104,22 +102,24 @@ async def restore(
                 "--data-dir, --node-id, --ca-key and --new-ca apply only to a snapshot.",
             )
         confirm("The other nodes will never be able to rejoin. Create a new cluster from this one?", yes=yes)
-        cluster = await new_cluster.recover(path, flags, os.environ, review)
+        async with pause:
+            cluster = await new_cluster.recover(path, flags, os.environ, review)
     elif data_dir:
         if is_home_tracker:
             flags |= _embedded_tracker_flags(home, flags)
-        cluster = await new_cluster.restore(
-            find_snapshot(path),
-            target,
-            flags | {"node_id": node_id or "n1"},
-            os.environ,
-            review,
-            ca_key=Path(ca_key).expanduser() if ca_key else None,
-            passphrase=os.environ.get(PASSPHRASE_VARIABLE, ""),
-            new_ca=new_ca,
-        )
-        if is_home_tracker and new_ca:
-            write_durably(saved_ca_path(home), cluster.config.folder.ca.read_bytes())
+        async with pause:
+            cluster = await new_cluster.restore(
+                find_snapshot(path),
+                target,
+                flags | {"node_id": node_id or "n1"},
+                os.environ,
+                review,
+                ca_key=Path(ca_key).expanduser() if ca_key else None,
+                passphrase=os.environ.get(PASSPHRASE_VARIABLE, ""),
+                new_ca=new_ca,
+            )
+            if is_home_tracker and new_ca:
+                write_durably(saved_ca_path(home), cluster.config.folder.ca.read_bytes())
     else:
         raise usage_error(
             f"{path} is not a node's data directory.",
@@ -157,9 +157,19 @@ async def restore(
         command_line("start") if is_home_tracker else command_line("tracker run", data_dir=config.data_dir)
     )
     out.note(
-        f"To start the node: {start}",
+        "The node is running." if is_running else f"To start the node: {start}",
         f"Then add more nodes: {command_line('invite create', tracker=True)}",
     )
+
+
+@asynccontextmanager
+async def _without_daemon(common: CommonOptions) -> AsyncIterator[None]:
+    """Stop the home's daemon and its tracker for the duration of the block."""
+    await asyncio.to_thread(stop_daemon, common.home_folder)
+    try:
+        yield
+    finally:
+        await asyncio.to_thread(common.client.start)
 
 
 def _embedded_tracker_flags(home: Path, flags: Mapping[str, Any]) -> dict[str, str]:
