@@ -17,5 +17,9 @@ class RejectedError(OSError):
     """The router speaks the protocol, but does not forward the port."""
 
 
+class DeniedError(RejectedError):
+    """The router says that its settings do not allow the mapping."""
+
+
 class NoPublicAddressError(RejectedError):
     """The router has no public address. Behind carrier-grade NAT, miniupnpd reports none at all."""

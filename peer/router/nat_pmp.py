@@ -8,10 +8,11 @@ import struct
 from contextlib import suppress
 from typing import Any, Final
 
-from peer.router.mapping import Mapping, RejectedError
+from peer.router.mapping import DeniedError, Mapping, RejectedError
 from trimaran.system.machine import default_gateway
 
 _NAT_PMP_PORT: Final = 5351
+_NOT_AUTHORIZED: Final = 2  # A result code of RFC 6886, section 3.5.
 _RETRY_TIMEOUTS_SECONDS: Final = (0.25, 0.5, 1.0)
 
 
@@ -43,7 +44,8 @@ def _exchange(router: socket.socket, request: bytes, fields: str) -> list[Any]:
             router.send(request)
             operation, result, *values = struct.unpack(f"!xBH4x{fields}", router.recv(64))
             if result:
-                raise RejectedError(f"it rejected NAT-PMP with code {result}")
+                error_type = DeniedError if result == _NOT_AUTHORIZED else RejectedError
+                raise error_type(f"it rejected NAT-PMP with code {result}")
             if operation == 128 + request[1]:  # A response's opcode is that of its request plus 128.
                 return values
     raise OSError("it does not answer NAT-PMP")

@@ -8,7 +8,6 @@ routers that support only permanent ones.
 from __future__ import annotations
 
 import asyncio
-import importlib
 import logging
 import time
 from collections.abc import Awaitable, Callable
@@ -16,8 +15,8 @@ from contextlib import suppress
 from ipaddress import ip_address
 from typing import Final
 
-from peer.router import nat_pmp
-from peer.router.mapping import Mapping, NoPublicAddressError, RejectedError
+from peer.router import nat_pmp, upnp
+from peer.router.mapping import DeniedError, Mapping, NoPublicAddressError, RejectedError
 from trimaran.network.monitor import NetworkMonitor
 from trimaran.reports import Diagnosis, Fault
 
@@ -27,12 +26,6 @@ LEASE_SECONDS: Final = 3600
 # Far below the lease, because only a renewal reveals a new public address, or that the router is another one or has restarted.
 RENEW_SECONDS: Final = 30.0
 RENEW_SECONDS_MIN: Final = 5.0
-
-
-async def _request_by_upnp(port: int, external_port: int, seconds: int) -> Mapping:
-    upnp = await asyncio.to_thread(importlib.import_module, "peer.router.upnp")
-    mapping: Mapping = await upnp.request_mapping(port, external_port, seconds)
-    return mapping
 
 
 def _diagnose(errors: list[OSError]) -> Diagnosis:
@@ -52,9 +45,12 @@ def _diagnose(errors: list[OSError]) -> Diagnosis:
             "Invite only people in this network, or ask your internet provider for a public IPv4 address."
         )
         details.append("A device in another network can accept the connections instead.")
-    elif any(isinstance(error, RejectedError) for error in errors):
+    elif any(isinstance(error, DeniedError) for error in errors):
         code, cause = Fault.ROUTER_REJECTS, "The router refuses to let others reach this device."
         remedy = "Allow port mappings for this device in the router's settings, or ask its administrator."
+    elif any(isinstance(error, RejectedError) for error in errors):
+        code, cause = Fault.ROUTER_REJECTS, "The request to let others reach this device has failed."
+        remedy = "Forward this device's ports by hand in the router's settings, or ask its administrator."
     return Diagnosis(code=code, cause=cause, remedy=remedy, details=details)
 
 
@@ -82,7 +78,7 @@ class PortMapping:
         """Create or refresh the mapping. A failure is logged and stored in `problem`, not raised."""
         external_port = self._mapping.port if self._mapping is not None else self._port
         errors: list[OSError] = []
-        for protocol in dict.fromkeys((self._protocol, nat_pmp.request_mapping, _request_by_upnp)):
+        for protocol in dict.fromkeys((self._protocol, nat_pmp.request_mapping, upnp.request_mapping)):
             try:
                 self._mapping = await protocol(self._port, external_port, LEASE_SECONDS)
             except OSError as error:

@@ -1,74 +1,63 @@
-"""Port mapping with UPnP's Internet Gateway Device protocol.
+"""Port mapping with UPnP's Internet Gateway Device protocol (UPnP Device Architecture 1.0 and WANIPConnection:1).
 
-Importing this module takes a tenth of a second, so `PortMapping` does that only when it is needed.
+Only the root description is read. The actions are standard, and some routers list service descriptions that they lack.
+Anyone in the local network can pose as the gateway, so all responses are untrusted.
 """
 
 from __future__ import annotations
 
 import asyncio
 import re
+import socket
+import time
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import partial
 from ipaddress import IPv4Address
-from typing import Any, Final
+from typing import Final
+from xml.etree.ElementTree import Element, TreeBuilder
+from xml.parsers import expat
 
 import aiohttp
-from async_upnp_client.client import UpnpDevice, UpnpRequester, UpnpService
-from async_upnp_client.client_factory import UpnpFactory
-from async_upnp_client.const import HttpRequest, HttpResponse
-from async_upnp_client.exceptions import UpnpActionError
-from async_upnp_client.search import SsdpSearchListener
-from async_upnp_client.utils import CaseInsensitiveDict
 from yarl import URL
 
-from peer.router.mapping import Mapping, NoPublicAddressError, RejectedError
+from peer.router.mapping import DeniedError, Mapping, NoPublicAddressError, RejectedError
 from trimaran.network.own_addresses import source_address_for
 from trimaran.system.machine import default_gateway
 
+# Calls an action of one WAN connection, with the arguments in their standard order. Raises `RejectedError`.
+type _Call = Callable[[str, dict[str, str | int]], Awaitable[Element]]
+
+SSDP_ADDRESS: Final = ("239.255.255.250", 1900)
 SEARCHES_MAX: Final = 2
 SEARCH_SECONDS: Final = 1.2
 SECONDS_MAX: Final = 15.0
 RECEIVED_BYTES_MAX: Final = 512 << 10  # For all responses together. They are parsed on the event loop.
+CONNECTIONS_MAX: Final = 16
 PORTS_MAX: Final = 8  # Ports to try, because other devices behind the router may hold the first few.
-# Later versions of the device answer a search for the first one too.
-_GATEWAY_TYPE: Final = "urn:schemas-upnp-org:device:InternetGatewayDevice:1"
-_CONNECTION_TYPES: Final = (
-    "urn:schemas-upnp-org:service:WANIPConnection:",
-    "urn:schemas-upnp-org:service:WANPPPConnection:",
+# Later versions of the device respond to a search for the first one too. MX is the longest delay in seconds.
+_SEARCH: Final = (
+    b'M-SEARCH * HTTP/1.1\r\nHOST: 239.255.255.250:1900\r\nMAN: "ssdp:discover"\r\nMX: 1\r\n'
+    b"ST: urn:schemas-upnp-org:device:InternetGatewayDevice:1\r\n\r\n"
 )
-# A parser copies a default attribute or a namespace into every element, so a small document could fill the memory.
-_EXPANDING_XML: Final = re.compile(r"""<!DOCTYPE|=\s*+(?:"[^"]{256}|'[^']{256})""")
-# Error codes of WANIPConnection:1, section 2.4.16.
+_CONNECTION_TYPE: Final = re.compile(r"urn:schemas-upnp-org:service:WAN(IP|PPP)Connection:[0-9]")
+_ENVELOPE: Final = (
+    '<?xml version="1.0"?><s:Envelope xmlns:s="http://schemas.xmlsoap.org/soap/envelope/" '
+    's:encodingStyle="http://schemas.xmlsoap.org/soap/encoding/">'
+    '<s:Body><u:{action} xmlns:u="{service_type}">{arguments}</u:{action}></s:Body></s:Envelope>'
+)
+# Error codes of WANIPConnection.
+_NOT_AUTHORIZED: Final = 606
 _PORT_IS_TAKEN: Final = 718
-_ONLY_PERMANENT_LEASES: Final = 725
+_ONLY_PERMANENT_LEASES: Final = (725, 402)  # Some routers report a lease as an invalid argument.
 
 
-class _GatewayRequester(UpnpRequester):
-    """Sends the HTTP requests for one mapping. Anyone in the local network can pose as the gateway."""
+class _ActionError(RejectedError):
+    """The router has responded to an action with a UPnP error code."""
 
-    def __init__(self, http: aiohttp.ClientSession, gateway: str) -> None:
-        self._http = http
-        self._gateway = gateway
-        self._received_bytes = 0
-
-    async def async_http_request(self, http_request: HttpRequest) -> HttpResponse:
-        # The router's documents name further URLs, which must not lead to other hosts or to this one.
-        if (url := URL(http_request.url)).host != self._gateway:
-            raise aiohttp.InvalidURL(url)
-        async with self._http.request(
-            http_request.method,
-            url,
-            headers=http_request.headers,
-            data=http_request.body,
-            allow_redirects=False,
-        ) as response:
-            body = b""
-            async for part in response.content.iter_any():
-                self._received_bytes += len(part)
-                if self._received_bytes > RECEIVED_BYTES_MAX:
-                    raise aiohttp.ClientPayloadError("the responses are too large")
-                body += part
-        text = body.decode(errors="replace")
-        return HttpResponse(response.status, response.headers, "" if _EXPANDING_XML.search(text) else text)
+    def __init__(self, action: str, code: int) -> None:
+        super().__init__(f"it responded to UPnP's {action} with error {code}")
+        self.code = code
 
 
 async def request_mapping(port: int, external_port: int, seconds: int) -> Mapping:
@@ -78,7 +67,7 @@ async def request_mapping(port: int, external_port: int, seconds: int) -> Mappin
     """
     gateway = await asyncio.to_thread(default_gateway)
     own_address = source_address_for(gateway)
-    location = await _find_description(gateway, own_address)
+    location = await asyncio.to_thread(_find_description, gateway, own_address)
     try:
         async with (
             asyncio.timeout(SECONDS_MAX),
@@ -88,94 +77,189 @@ async def request_mapping(port: int, external_port: int, seconds: int) -> Mappin
                 skip_auto_headers=["Accept-Encoding"],
             ) as http,
         ):
-            factory = UpnpFactory(_GatewayRequester(http, gateway), non_strict=True)
-            service, host = await _find_connection(await factory.async_create_device(location))
+            call, host = await _Gateway(http, gateway).find_connection(URL(location))
             if seconds:
-                external_port = await _add(service, own_address, port, external_port, seconds)
+                external_port = await _add_first_available(call, (own_address, port), external_port, seconds)
             else:
-                await service.async_call_action("DeletePortMapping", **_entry(external_port))
-    except RejectedError:
+                await call("DeletePortMapping", _entry(external_port))
+    except _ActionError as error:
+        if error.code == _NOT_AUTHORIZED:
+            raise DeniedError(str(error)) from error
         raise
-    except Exception as error:  # The library raises many kinds of error for a malformed document.
-        raise RejectedError("it has rejected the UPnP request, or its response is not understood") from error
+    except TimeoutError as error:
+        raise RejectedError("its UPnP response took too long") from error
+    except ValueError as error:
+        raise RejectedError("its UPnP response is not understood") from error
     return Mapping(host, external_port, seconds)
 
 
-async def _find_description(gateway: str, own_address: str) -> str:
-    """Return the URL of the gateway's description, from an SSDP search. Raises `OSError`."""
-    location: asyncio.Future[str] = asyncio.Future()
-
-    async def on_response(headers: CaseInsensitiveDict) -> None:
-        url = headers.get("location", "")
-        if url.startswith((f"http://{gateway}:", f"http://{gateway}/")) and not location.done():
-            location.set_result(url)
-
-    listener = SsdpSearchListener(
-        async_callback=on_response,
-        source=(own_address, 0),
-        timeout=1,  # The longest delay of a response.
-        search_target=_GATEWAY_TYPE,
-    )
-    await listener.async_start()
-    try:
+def _find_description(gateway: str, own_address: str) -> str:
+    """Return the URL of the gateway's description, from an SSDP search. Blocks, and raises `OSError`."""
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as udp:
+        udp.bind((own_address, 0))
+        udp.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, socket.inet_aton(own_address))
         for _ in range(SEARCHES_MAX):
-            listener.async_search()
-            if (await asyncio.wait([location], timeout=SEARCH_SECONDS))[0]:
-                return location.result()
-    finally:
-        listener.async_stop()
+            udp.sendto(_SEARCH, SSDP_ADDRESS)
+            deadline = time.monotonic() + SEARCH_SECONDS
+            while (seconds_left := deadline - time.monotonic()) > 0:
+                udp.settimeout(seconds_left)
+                with suppress(TimeoutError):
+                    found = re.search(r"(?im)^location: *(\S+)", udp.recv(1 << 16).decode(errors="replace"))
+                    if found and found[1].startswith((f"http://{gateway}:", f"http://{gateway}/")):
+                        return found[1]
     raise OSError("it does not answer UPnP")
 
 
-async def _find_connection(router: UpnpDevice) -> tuple[UpnpService, str]:
-    """Return the service of the router's active connection, and its external address. Raises `OSError`."""
-    for service in router.all_services:
-        if service.service_type.startswith(_CONNECTION_TYPES):
-            with suppress(UpnpActionError, ValueError):
-                response = await service.async_call_action("GetExternalIPAddress")
-                if not (address := IPv4Address(response["NewExternalIPAddress"])).is_unspecified:
-                    return service, str(address)
-    raise NoPublicAddressError("it reports no external address by UPnP")
+class _Gateway:
+    """Sends the HTTP requests for one mapping. Its methods raise `RejectedError` and `ValueError`."""
+
+    def __init__(self, http: aiohttp.ClientSession, host: str) -> None:
+        self._http = http
+        self._host = host
+        self._received_bytes = 0
+
+    async def find_connection(self, location: URL) -> tuple[_Call, str]:
+        """Return a WAN connection and its external address, which is public if any connection has a public one."""
+        root = await self._request("request for the description", location)
+        url_base = URL(_text(root, "URLBase"))
+        base = url_base if url_base.host == self._host else location
+        services = [
+            (service_type, _text(service, "controlURL"))
+            for service in root.iter("service")
+            if _CONNECTION_TYPE.fullmatch(service_type := _text(service, "serviceType"))
+        ]
+        if not services:
+            raise RejectedError("its UPnP description lists no WAN connection")
+        private: list[tuple[_Call, str]] = []
+        errors: list[Exception] = []
+        for service_type, control_url in services[:CONNECTIONS_MAX]:
+            try:
+                call = partial(self._call, service_type, base.join(URL(control_url)))
+                response = await call("GetExternalIPAddress", {})
+                address = IPv4Address(_text(response, ".//NewExternalIPAddress") or 0)
+            except (RejectedError, ValueError) as error:
+                errors.append(error)
+                continue
+            if address.is_global:
+                return call, str(address)
+            if not address.is_unspecified:
+                private.append((call, str(address)))
+        if private:
+            return private[0]
+        # A connection that has failed may be the one with the public address.
+        raise errors[0] if errors else NoPublicAddressError("it reports no external address by UPnP")
+
+    async def _call(
+        self, service_type: str, url: URL, action: str, arguments: dict[str, str | int]
+    ) -> Element:
+        elements = "".join(f"<{name}>{value}</{name}>" for name, value in arguments.items())
+        body = _ENVELOPE.format(action=action, service_type=service_type, arguments=elements)
+        headers = {"SOAPAction": f'"{service_type}#{action}"', "Content-Type": 'text/xml; charset="utf-8"'}
+        response = await self._request(action, url, headers, body)
+        if response.find(f".//{action}Response") is None:
+            raise RejectedError(f"its response to UPnP's {action} is not understood")
+        return response
+
+    async def _request(
+        self, what: str, url: URL, headers: dict[str, str] | None = None, body: str | None = None
+    ) -> Element:
+        """POST the body, or GET if there is none, and return the parsed response. `what` names the request in errors."""
+        # The router's documents name further URLs, which must not lead to other hosts or to this one.
+        if url.host != self._host:
+            raise RejectedError("its UPnP description names another host")
+        content = b""
+        try:
+            async with self._http.request(
+                "POST" if body else "GET", url, headers=headers, data=body, allow_redirects=False
+            ) as response:
+                async for part in response.content.iter_any():
+                    self._received_bytes += len(part)
+                    if self._received_bytes > RECEIVED_BYTES_MAX:
+                        raise RejectedError("its UPnP responses are too large")
+                    content += part
+        except aiohttp.ClientError as error:
+            raise RejectedError(f"UPnP's {what} failed with {type(error).__name__}") from error
+        with suppress(expat.ExpatError, ValueError):
+            document = _parse(content)
+            if code := _text(document, ".//errorCode"):
+                raise _ActionError(what, int(code))
+            if response.status == 200:
+                return document
+        raise RejectedError(
+            f"its response to UPnP's {what} is not understood (HTTP status {response.status})"
+        )
 
 
-def _entry(external_port: int) -> dict[str, Any]:
+def _parse(content: bytes) -> Element:
+    """Parse XML into elements without prefixes or attributes. Raises `ExpatError` and `ValueError`.
+
+    Document types are rejected and namespaces are not expanded, because either lets a small document fill the memory.
+    """
+
+    def reject_document_type(*_: object) -> None:
+        raise ValueError("the document has a document type")
+
+    builder, parser = TreeBuilder(), expat.ParserCreate()
+    parser.StartDoctypeDeclHandler = reject_document_type
+    parser.StartElementHandler = lambda name, _: builder.start(name.rpartition(":")[2], {})
+    parser.EndElementHandler = lambda name: builder.end(name.rpartition(":")[2])
+    parser.CharacterDataHandler = builder.data
+    parser.Parse(content.decode(errors="replace").strip(" \t\r\n\0"), True)
+    return builder.close()
+
+
+def _text(element: Element, path: str) -> str:
+    return element.findtext(path, "").strip()
+
+
+def _entry(external_port: int) -> dict[str, str | int]:
     """Return the arguments that identify a mapping. An empty host admits all clients."""
     return {"NewRemoteHost": "", "NewExternalPort": external_port, "NewProtocol": "TCP"}
 
 
-async def _add(service: UpnpService, own_address: str, port: int, first_port: int, seconds: int) -> int:
-    """Add or renew a mapping, and return its external port."""
-
-    async def add(external_port: int, lease_seconds: int) -> None:
-        await service.async_call_action(
-            "AddPortMapping",
-            **_entry(external_port),
-            NewInternalClient=own_address,
-            NewInternalPort=port,
-            NewEnabled=True,
-            NewPortMappingDescription="Trimaran",
-            NewLeaseDuration=lease_seconds,
-        )
-
+async def _add_first_available(call: _Call, target: tuple[str, int], first_port: int, seconds: int) -> int:
+    """Add or renew a mapping to the address and port `target`, and return its external port."""
+    last_error = RejectedError("its ports are taken")
     for candidate in range(first_port, min(first_port + PORTS_MAX, 65536)):
-        if await _is_taken(service, candidate, (own_address, port)):
-            continue
         try:
-            await add(candidate, seconds)
-        except UpnpActionError as error:
-            if error.error_code == _PORT_IS_TAKEN:
-                continue
-            if error.error_code != _ONLY_PERMANENT_LEASES:
+            entry = await call("GetSpecificPortMappingEntry", _entry(candidate))
+        except _ActionError:
+            entry = None
+        if entry is not None and _target_of(entry) != target:
+            continue  # A router would let this device replace another program's mapping.
+        try:
+            await _add(call, target, candidate, seconds)
+        except _ActionError as error:
+            if error.code != _PORT_IS_TAKEN:
                 raise
-            await add(candidate, 0)
+            if entry is None:
+                last_error = error
+                continue
+            # The router does not renew this device's own mapping, so replace it before it expires. 0 is permanent.
+            if 0 < int(_text(entry, ".//NewLeaseDuration") or 0) < seconds / 2:
+                await call("DeletePortMapping", _entry(candidate))
+                await _add(call, target, candidate, seconds)
         return candidate
-    raise RejectedError("its ports are taken")
+    raise last_error
 
 
-async def _is_taken(service: UpnpService, external_port: int, own_target: tuple[str, int]) -> bool:
-    """Return whether a port leads elsewhere. A router would let this device replace another program's mapping."""
+def _target_of(entry: Element) -> tuple[str, int]:
+    return _text(entry, ".//NewInternalClient"), int(_text(entry, ".//NewInternalPort") or 0)
+
+
+async def _add(call: _Call, target: tuple[str, int], external_port: int, seconds: int) -> None:
+    """Add a mapping, which is permanent if the router supports no leases."""
+    own_address, port = target
+    arguments: dict[str, str | int] = {
+        **_entry(external_port),
+        "NewInternalPort": port,
+        "NewInternalClient": own_address,
+        "NewEnabled": 1,
+        "NewPortMappingDescription": "Trimaran",
+    }
     try:
-        entry = await service.async_call_action("GetSpecificPortMappingEntry", **_entry(external_port))
-    except UpnpActionError:
-        return False
-    return (entry["NewInternalClient"], entry["NewInternalPort"]) != own_target
+        await call("AddPortMapping", arguments | {"NewLeaseDuration": seconds})
+    except _ActionError as error:
+        if error.code not in _ONLY_PERMANENT_LEASES:
+            raise
+        await call("AddPortMapping", arguments | {"NewLeaseDuration": 0})

@@ -39,7 +39,7 @@ async def test_invites_track_the_external_address_of_the_router(
 
     for name, value in {
         "nat_pmp.request_mapping": router,
-        "_request_by_upnp": router,
+        "upnp.request_mapping": router,
         "RENEW_SECONDS_MIN": 0.05,
     }.items():
         monkeypatch.setattr(f"peer.router.port_mapping.{name}", value)
