@@ -23,6 +23,7 @@ An embedded tracker (one that the daemon runs inside a user's home) also has:
     external        marks that the node has joined under the URL in `outside.txt`, and stays listed under it
     lan-discovery   marks that the node may use multicast DNS
     dht-discovery   marks that the node may announce itself in the BitTorrent DHT
+    dht-nodes/      DHT nodes that have responded
     hints.txt       the tracker URLs that the daemon knows, which the node dials while it has no quorum
     reached         the node's first URL at the last request from a member, whose time is the file's mtime
     handover.txt    the signature with which the previous tracker has named this one as its successor
@@ -75,6 +76,7 @@ class DataFolder:
         self.new_device_marker = path / "new-device"
         self.lan_discovery_marker = path / "lan-discovery"
         self.dht_discovery_marker = path / "dht-discovery"
+        self.dht_nodes = path / "dht-nodes"
         self.hints_file = path / "hints.txt"
         self.handover_file = path / "handover.txt"
         self.successor_file = path / "successor.txt"

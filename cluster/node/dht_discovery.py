@@ -107,9 +107,10 @@ class DhtAnnouncer:
 
     async def _announce(self, info_hash: bytes, url: str) -> None:
         _, port = host_and_port(url)
-        is_stored = (
-            await look_up_and_announce(PUBLIC_NODES, socket.AF_INET, info_hash, port, lambda _: None) > 0
+        stored_count = await look_up_and_announce(
+            PUBLIC_NODES, self._folder.dht_nodes, socket.AF_INET, info_hash, port, lambda _: None
         )
+        is_stored = stored_count > 0
         self._due_at[info_hash, url] = time.time() + (REPEAT_SECONDS if is_stored else RETRY_SECONDS)
         if self._is_dht_reachable and not is_stored:
             _log.warning(

@@ -18,6 +18,7 @@
     HOME/version-cache/     the default version cache
     HOME/ca-pins.json       the pins by which a cache's versions are recognized as those of the home's cluster
     HOME/cache-users        locked by the programs that have called `cached_path`
+    HOME/dht-nodes/         DHT nodes that have responded
     HOME/control.sock       the daemon's RPC socket
     HOME/peer.log           the log
     HOME/background.log     the standard error of an on-demand daemon

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import socket
 from collections.abc import Callable, Sequence
+from pathlib import Path
 from typing import Final
 
 from peer.send_links.keys import SendLinkKeys
@@ -25,15 +26,16 @@ UNREACHABLE: Final = "Warning: no DHT node responds, so it cannot find peers. A 
 
 async def search_dht(
     first_nodes: Sequence[Address],
+    memory: Path,
     on_note: OnNote,
     keys: SendLinkKeys,
     own_addresses: Callable[[], list[str]],
     found: Found,
 ) -> None:
-    """Announce this peer and look for others. With the first two arguments bound, this is a `DiscoveryMethod`.
+    """Announce this peer and look for others. With the first three arguments bound, this is a `DiscoveryMethod`.
 
-    Each lookup starts at the bootstrap nodes `first_nodes`, which may be host names. `on_note` is told whether the
-    DHT responds: after the first lookup, and whenever that changes.
+    Each lookup starts at the bootstrap nodes `first_nodes`, which may be host names, and at the nodes saved in `memory`.
+    `on_note` is told whether the DHT responds: after the first lookup, and whenever that changes.
     """
     pause_seconds, last_note = PAUSE_SECONDS, ""
     while True:
@@ -42,7 +44,7 @@ async def search_dht(
         families = (socket.AF_INET, socket.AF_INET6)
         counts = await asyncio.gather(
             *(
-                look_up_and_announce(first_nodes, family, info_hash, port, found)
+                look_up_and_announce(first_nodes, memory, family, info_hash, port, found)
                 for family in families
                 for info_hash in keys.rendezvous_keys()
             )

@@ -85,7 +85,7 @@ def test_bencoding_does_not_warn_without_its_compiled_extension() -> None:
 import sys
 sys.modules["fastbencode._bencode_rs"] = None  # This makes its import fail.
 from trimaran.bencoding import bdecode, bencode
-assert bdecode.__module__ == "fastbencode._bencode_py"
+assert bencode.__module__ == "fastbencode._bencode_py"
 assert bdecode(bencode({b"a": [1]})) == {b"a": [1]}
 """
     subprocess.run([sys.executable, "-W", "error", "-c", program], check=True, timeout=120)

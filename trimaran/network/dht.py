@@ -1,6 +1,7 @@
 """A client of the BitTorrent DHT (BEP 5, with IPv6 by BEP 32), with which send links and moved trackers are found.
 
-This is a read-only node (BEP 43): it keeps no routing table and answers no queries.
+This is a read-only node (BEP 43): it answers no queries. Instead of a routing table, it remembers a few nodes that have
+responded, so that a lookup also works while the bootstrap servers are down.
 
 Addresses from the DHT are untrusted, and the caller verifies them with a TLS handshake.
 """
@@ -8,30 +9,37 @@ Addresses from the DHT are untrusted, and the caller verifies them with a TLS ha
 from __future__ import annotations
 
 import asyncio
+import hashlib
+import random
 import secrets
 import socket
-from collections.abc import Callable, Sequence
+from collections import Counter
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import closing, suppress
 from datetime import UTC, date, datetime, timedelta
 from ipaddress import ip_address
-from typing import Any, Final
+from pathlib import Path
+from typing import Annotated, Any, Final
 
 import msgspec
 
 from trimaran.bencoding import bdecode, bencode
 from trimaran.network.addresses import join_host_port
+from trimaran.system.durable_files import write_durably
 
 type Found = Callable[[list[str]], object]  # Receives URLs like `https://IP:PORT`.
 type Address = tuple[str, int]
+type _SavedNodes = list[tuple[str, Annotated[int, msgspec.Meta(gt=0, lt=65536)]]]
 
 PUBLIC_NODES: Final = (
     ("dht.libtorrent.org", 25401),
     ("dht.transmissionbt.com", 6881),
-    ("router.bittorrent.com", 6881),
+    ("router.bt.ouinet.work", 6881),
 )
 CLOSEST: Final = 8  # The number of nodes that store an address: K in BEP 5.
 ROUNDS_MAX: Final = 16  # Per lookup, because hostile nodes can always return closer nodes.
 PEERS_PER_ANSWER_MAX: Final = 16  # Keeps one node from crowding out the peers that other nodes return.
+REMEMBERED_MAX: Final = 32
 ANSWER_SECONDS: Final = 1.5
 _DATAGRAM_BYTES_MAX: Final = 1500
 _ID_BYTES: Final = 20
@@ -44,40 +52,89 @@ def rendezvous_days(now: datetime | None = None) -> list[date]:
 
 
 async def look_up_and_announce(
-    first_nodes: Sequence[Address], family: socket.AddressFamily, info_hash: bytes, port: int, found: Found
+    first_nodes: Sequence[Address],
+    memory: Path,
+    family: socket.AddressFamily,
+    info_hash: bytes,
+    port: int,
+    found: Found,
 ) -> int:
-    """Look up an info hash, and announce `port` (unless 0) to the closest nodes. Return the number of those nodes."""
+    """Look up an info hash, and announce `port` (unless 0) to the closest nodes. Return how many of those responded.
+
+    The lookup starts at the bootstrap nodes `first_nodes`, and at the nodes that earlier lookups have saved in the
+    directory `memory`.
+    """
+    # Other bootstrap nodes may lead to a private DHT, whose lookups must stay there.
+    file = memory / f"{hashlib.sha256(msgspec.json.encode([family, first_nodes])).hexdigest()[:16]}.json"
+    remembered = await asyncio.to_thread(_load_nodes, file)
     loop = asyncio.get_running_loop()
     first: list[Address] = []
     for host, node_port in first_nodes:
         with suppress(OSError, UnicodeError):
             resolved = await loop.getaddrinfo(host, node_port, family=family, type=socket.SOCK_DGRAM)
             first += [(str(ip), node_port) for *_, (ip, *_) in resolved]
+    first += random.sample(remembered, len(remembered))  # Each is asked in time, and forgotten if it fails.
     try:
         transport, queries = await loop.create_datagram_endpoint(_Queries, family=family)
     except OSError:  # This device does not support the address family.
         return 0
     with closing(transport):
-        tokens = await _look_up(queries, family, info_hash, first, found)
-        if port:
-            await asyncio.gather(
-                *(
-                    queries.ask(node, b"announce_peer", info_hash=info_hash, port=port, token=token)
-                    for node, token in tokens.items()
-                )
+        tokens, failed = await _look_up(queries, family, info_hash, first, found)
+        # As in Kademlia, old nodes stay while they respond. If no node responds, this device may be offline.
+        nodes = _spread(node for node in dict.fromkeys([*remembered, *tokens]) if node not in failed)
+        if tokens and nodes[:REMEMBERED_MAX] != remembered:
+            await asyncio.to_thread(_save_nodes, file, nodes[:REMEMBERED_MAX])
+        closest = _spread(tokens)[:CLOSEST]
+        if not port:
+            return len(closest)
+        responses = await asyncio.gather(
+            *(
+                queries.ask(node, b"announce_peer", info_hash=info_hash, port=port, token=tokens[node])
+                for node in closest
             )
-    return len(tokens)
+        )
+    return sum(response is not None for response in responses)
+
+
+def _load_nodes(file: Path) -> list[Address]:
+    """Return the saved nodes. They are only hints, so an unreadable file counts as empty."""
+    try:
+        nodes = msgspec.json.decode(file.read_bytes(), type=_SavedNodes)
+        return [(str(ip_address(host)), port) for host, port in nodes]
+    except OSError, ValueError:
+        return []
+
+
+def _save_nodes(file: Path, nodes: list[Address]) -> None:
+    with suppress(OSError):
+        file.parent.mkdir(exist_ok=True)  # This fails if the home has been deleted, which must not return.
+        write_durably(file, msgspec.json.encode(nodes), mode=0o600)
+
+
+def _spread(nodes: Iterable[Address]) -> list[Address]:
+    """Move the first node of each subnet (/24 or /64) ahead of all second ones, and so on. Otherwise keep the order.
+
+    A node chooses its id freely, so a crawler can claim to be closest on many ports and neighboring addresses.
+    """
+    counts: Counter[bytes] = Counter()
+    ranks: dict[Address, int] = {}
+    for host, port in nodes:
+        ip = ip_address(host)
+        subnet = ip.packed[: 3 if ip.version == 4 else 8]
+        counts[subnet] += 1
+        ranks[host, port] = counts[subnet]
+    return sorted(ranks, key=ranks.__getitem__)
 
 
 async def _look_up(
     queries: _Queries, family: socket.AddressFamily, info_hash: bytes, first: list[Address], found: Found
-) -> dict[Address, bytes]:
-    """Run an iterative Kademlia `get_peers` lookup. Return the closest nodes with their announce tokens."""
+) -> tuple[dict[Address, bytes], set[Address]]:
+    """Run an iterative Kademlia `get_peers` lookup. Return the announce tokens, closest first, and the failed nodes."""
 
     def distance(node_id: bytes) -> int:
         return int.from_bytes(node_id) ^ int.from_bytes(info_hash)
 
-    # The XOR distance of each node that has not failed. Bootstrap nodes start as the farthest.
+    # The XOR distance of each node that has not failed. The first nodes start as the farthest.
     distances = dict.fromkeys(first, 1 << 8 * _ID_BYTES)
     asked: set[Address] = set()
     tokens: dict[Address, bytes] = {}
@@ -87,9 +144,10 @@ async def _look_up(
         if answer is None:
             del distances[node]
             return
-        distances[node] = distance(answer.id)
         if answer.token:
-            tokens[node] = answer.token
+            distances[node], tokens[node] = distance(answer.id), answer.token
+        else:  # It stores nothing, so it must not take a place among the closest.
+            del distances[node]
         peers = map(_unpack_address, answer.values[:PEERS_PER_ANSWER_MAX])
         found([f"https://{join_host_port(*peer)}" for peer in peers if peer and _may_name(node, peer)])
         # Compact node info is a 20-byte id followed by a 6-byte (IPv4) or 18-byte (IPv6) address.
@@ -100,12 +158,14 @@ async def _look_up(
                 distances[other] = distance(nodes[offset : offset + _ID_BYTES])
 
     for _ in range(ROUNDS_MAX):
-        unasked = set(sorted(distances, key=distances.__getitem__)[:CLOSEST]) - asked
+        unasked = set(_spread(sorted(distances, key=distances.__getitem__))[:CLOSEST]) - asked
         if not unasked:
             break
         asked |= unasked
         await asyncio.gather(*map(ask, unasked))
-    return {node: tokens[node] for node in sorted(tokens, key=distances.__getitem__)[:CLOSEST]}
+    return {
+        node: tokens[node] for node in sorted(tokens, key=distances.__getitem__)
+    }, asked - distances.keys()
 
 
 def _may_name(node: Address, named: Address) -> bool:
@@ -145,7 +205,7 @@ class _Queries(asyncio.DatagramProtocol):
 
     def datagram_received(self, data: bytes, addr: tuple[Any, ...]) -> None:
         # This input is untrusted. Anything but a response to an open query is ignored.
-        with suppress(ValueError, TypeError, KeyError, AttributeError, RecursionError, OverflowError):
+        with suppress(ValueError, TypeError, KeyError, AttributeError):
             message = bdecode(data[:_DATAGRAM_BYTES_MAX])
             answer = msgspec.convert({name.decode(): value for name, value in message[b"r"].items()}, _Answer)
             self._open.pop((addr[:2], message[b"t"])).set_result(answer)

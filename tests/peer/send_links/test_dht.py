@@ -55,7 +55,7 @@ async def test_one_peer_finds_the_port_that_another_announced(
     found: list[str] = []
     notes: list[str] = []
     with private_dht(Host("loopback", host), tmp_path / "dht.log") as (_, port):
-        dht = partial(search_dht, [liar.get_extra_info("sockname")[:2], (ip, port)], notes.append)
+        dht = partial(search_dht, [liar.get_extra_info("sockname")[:2], (ip, port)], tmp_path, notes.append)
         visits = [
             asyncio.create_task(dht(KEYS, lambda: ["https://laptop:7400"], lambda _: None)),
             asyncio.create_task(
@@ -70,7 +70,7 @@ async def test_one_peer_finds_the_port_that_another_announced(
     assert not [record for record in caplog.records if record.exc_info]
 
 
-async def test_an_unreachable_dht_is_reported_once(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_an_unreachable_dht_is_reported_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("trimaran.network.dht.ANSWER_SECONDS", 0.01)
     monkeypatch.setattr("peer.send_links.dht.PAUSE_SECONDS", 0.0)
     notes: list[str] = []
@@ -83,7 +83,7 @@ async def test_an_unreachable_dht_is_reported_once(monkeypatch: pytest.MonkeyPat
     silent, _ = await asyncio.get_running_loop().create_datagram_endpoint(
         asyncio.DatagramProtocol, local_addr=("127.0.0.1", 0)
     )
-    dht = partial(search_dht, [silent.get_extra_info("sockname")], notes.append)
+    dht = partial(search_dht, [silent.get_extra_info("sockname")], tmp_path, notes.append)
     visit = asyncio.create_task(dht(KEYS, own_addresses, lambda _: None))
     await until(lambda: len(lookups) > 3)
     visit.cancel()
