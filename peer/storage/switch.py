@@ -69,10 +69,14 @@ def _link(source: DirEntryRef, target: DirEntryRef) -> None:
         ) from error
 
 
-def switch(new: DirEntryRef, live: DirEntryRef) -> None:
-    """Move `new` to `live` with one rename. What was at `live` ends up at `new`. Raises OSError and TrimaranError."""
+def switch(new: DirEntryRef, live: DirEntryRef, *, has_exchange: bool) -> None:
+    """Move `new` to `live` with one rename. What was at `live` ends up at `new`. Raises OSError and TrimaranError.
+
+    `has_exchange` is the result of `can_exchange` for their file system.
+    """
     try:
-        if not exchange(new, live):
+        live.status()
+        if not (has_exchange and exchange(new, live)):
             raise cannot_switch("the file system lacks an atomic exchange")
     except FileNotFoundError:  # This is the first version.
         rename_new(new, live)

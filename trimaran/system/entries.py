@@ -111,8 +111,17 @@ if TYPE_CHECKING:
     def rename_over(source: DirEntryRef, target: DirEntryRef) -> None:
         """Rename an entry, and atomically replace the target if it exists. Raises OSError."""
 
+    def can_exchange(folder: int) -> bool:
+        """Return whether a file system really swaps entries, by trying it in a private directory. Raises OSError.
+
+        Only one thread at a time may try it in a directory. A crash can leave two tiny files there.
+        """
+
     def exchange(one: DirEntryRef, other: DirEntryRef) -> bool:
-        """Atomically swap two entries. Return False if the file system does not support it. Raises OSError."""
+        """Atomically swap two entries. Return False if the file system rejects that. Raises OSError.
+
+        Ask `can_exchange` first: some drivers, such as that for FAT on macOS, overwrite `other` and report success.
+        """
 
 elif sys.platform == "win32":
     from trimaran.system.windows.entries import *

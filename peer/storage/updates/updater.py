@@ -23,7 +23,7 @@ import stat
 from collections.abc import Callable, Mapping
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
-from functools import partial
+from functools import cached_property, partial
 from itertools import chain
 from pathlib import Path
 from typing import Final
@@ -89,6 +89,7 @@ from trimaran.system.entries import (
     PROCESS_UMASK,
     DirEntryRef,
     Tree,
+    can_exchange,
     entries_below,
     exchange,
     is_link,
@@ -513,15 +514,22 @@ class Updater:
         signature = replace(new_row.signature, inode=Signature.from_stat(status).inode)
         self._set_row(step.path, replace(new_row, signature=signature), status.st_ctime_ns)
 
+    @cached_property
+    def _has_exchange(self) -> bool:
+        """Whether the disk swaps entries. Each update tests that anew, because another disk may be mounted by then."""
+        assert self._staging is not None
+        return can_exchange(self._staging.folder)
+
     def _swap(self, new: DirEntryRef, at: DirEntryRef, in_trash: DirEntryRef) -> None:
         """Put `new` at `at`, and the old entry in the trash. With atomic exchange, the path is never empty."""
-        rename_new(new, in_trash)
         is_swapped = False
-        try:
-            is_swapped = exchange(in_trash, at)
-        finally:
-            if not is_swapped:
-                rename_new(in_trash, new)
+        if self._has_exchange:
+            rename_new(new, in_trash)
+            try:
+                is_swapped = exchange(in_trash, at)
+            finally:
+                if not is_swapped:
+                    rename_new(in_trash, new)
         if not is_swapped:
             rename_in_use(at, in_trash)
             try:
@@ -565,7 +573,7 @@ class Updater:
         for path, issue in self._outcome.issues.items():
             raise cannot_switch(f"{path}: {issue.message}")
         before_switch(Signature.at(assembled.at(top)).inode)
-        switch(assembled.at(top), live.at(top))
+        switch(assembled.at(top), live.at(top), has_exchange=self._has_exchange)
         sync_open_folder(live.root)
         discard_assembled_tree(self._copy, self._store, self._now)
 

@@ -152,9 +152,9 @@ def test_a_file_that_is_created_during_an_atomic_update_is_not_lost(tmp_path: Pa
 def test_a_file_that_is_created_during_an_atomic_update_survives_a_crash(
     tmp_path: Path, version: Content, renames: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def write_log_and_switch(new: DirEntryRef, live: DirEntryRef) -> None:
+    def write_log_and_switch(new: DirEntryRef, live: DirEntryRef, *, has_exchange: bool) -> None:
         (ben.target / "log").write_bytes(b"late")
-        switch(new, live)
+        switch(new, live, has_exchange=has_exchange)
         raise Killed
 
     with closing(Receiver(tmp_path)) as ben:

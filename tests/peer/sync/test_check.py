@@ -65,9 +65,9 @@ async def test_a_rejected_version_is_reported_and_never_deployed(devices: Device
 async def test_the_hook_runs_for_the_version_that_an_interrupted_switch_has_left_in_place(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_switched: bool, reloads: list[str]
 ) -> None:
-    def interrupt(new: DirEntryRef, live: DirEntryRef) -> None:
+    def interrupt(new: DirEntryRef, live: DirEntryRef, *, has_exchange: bool) -> None:
         if is_switched:
-            switch.switch(new, live)
+            switch.switch(new, live, has_exchange=has_exchange)
         raise switch.cannot_switch("interrupted")  # As after a crash, nothing is retried until the restart.
 
     def versions_reloaded() -> list[str]:

@@ -19,6 +19,7 @@ from typing import Final, NamedTuple
 
 assert sys.platform != "win32"
 
+from trimaran.system._descriptor import Descriptor
 from trimaran.system.posix._libc import UNSUPPORTED, libc, raise_errno
 
 _DIRECTORY_FLAGS: Final = os.O_RDONLY | os.O_DIRECTORY
@@ -167,6 +168,23 @@ def _check_and_rename(source: DirEntryRef, target: DirEntryRef) -> None:
 
 def rename_over(source: DirEntryRef, target: DirEntryRef) -> None:
     os.rename(source.name, target.name, src_dir_fd=source.folder, dst_dir_fd=target.folder)
+
+
+def can_exchange(folder: int) -> bool:
+    """The two files differ in size, because not every file system has stable inode numbers."""
+    probes = [DirEntryRef(folder, f"exchange-{size_bytes}") for size_bytes in (0, 1)]
+    try:
+        for size_bytes, probe in enumerate(probes):
+            descriptor = os.open(probe.name, os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW, 0o600, dir_fd=folder)
+            with Descriptor(descriptor):
+                os.ftruncate(descriptor, size_bytes)
+        with suppress(FileNotFoundError):  # The driver has done an ordinary rename.
+            return exchange(*probes) and [probe.status().st_size for probe in probes] == [1, 0]
+        return False
+    finally:
+        for probe in probes:
+            with suppress(FileNotFoundError):
+                probe.unlink()
 
 
 def exchange(one: DirEntryRef, other: DirEntryRef) -> bool:

@@ -17,6 +17,7 @@ from typing import BinaryIO, Final
 assert sys.platform != "win32"
 
 from trimaran.system._descriptor import Descriptor
+from trimaran.system.posix.file_systems import is_on_network_file_system
 
 STDIN: Final = Path("/dev/stdin")
 STDOUT: Final = Path("/dev/stdout")
@@ -136,7 +137,10 @@ def is_unallocated(descriptor: int, offset: int, length: int) -> bool:
 
 
 def may_be_written(descriptor: int, idle_seconds: float = 3600) -> bool:
-    """Linux grants a read lease only if no process has the file open for writing; see fcntl(2)."""
+    """Linux grants a read lease only if no process has the file open for writing; see fcntl(2).
+
+    NFS 4 and SMB also refuse it whenever the server has not delegated the file, so there a refusal proves nothing.
+    """
     if sys.platform == "linux":
         try:
             # Breaking a lease sends SIGIO, which would kill the daemon. SIGURG is ignored by default.
@@ -144,7 +148,8 @@ def may_be_written(descriptor: int, idle_seconds: float = 3600) -> bool:
             fcntl.fcntl(descriptor, fcntl.F_SETLEASE, fcntl.F_RDLCK)
             fcntl.fcntl(descriptor, fcntl.F_SETLEASE, fcntl.F_UNLCK)
         except BlockingIOError:
-            return True
+            if not is_on_network_file_system(Path(f"/proc/self/fd/{descriptor}")):
+                return True
         except OSError:
             pass
         else:

@@ -236,5 +236,9 @@ def _rename(source: DirEntryRef, target: DirEntryRef, *, replaces: bool) -> None
             raise
 
 
+def can_exchange(folder: int) -> bool:
+    return False
+
+
 def exchange(one: DirEntryRef, other: DirEntryRef) -> bool:
     return False
