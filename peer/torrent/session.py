@@ -47,6 +47,9 @@ class Session:
                 self._params = params = libtorrent.parse_magnet_uri(source)
                 if params.info_hashes.get_best().is_all_zeros():
                     return {"problem": "its info hash is zero"}
+                # Only a whole torrent can be verified, so the link's selection of files (BEP 53) is ignored.
+                params.file_priorities = []
+                params.flags &= ~libtorrent.torrent_flags.default_dont_download
             elif not stat.S_ISREG(Path(source).stat().st_mode):  # Reading a pipe could block indefinitely.
                 return {"problem": "it is not a regular file"}
             else:

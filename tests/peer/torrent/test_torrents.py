@@ -119,6 +119,16 @@ def test_the_download_limit_applies_to_peers_on_the_local_network(seeder: Aria2,
 
 
 @needs_libtorrent
+@pytest.mark.parametrize("selection", ["1", pytest.param("99", id="no file", marks=pytest.mark.long)])
+def test_a_link_that_selects_files_gets_the_whole_torrent(
+    seeder: Aria2, tmp_path: Path, selection: str
+) -> None:
+    magnet = f"{seeder.seeded[FOLDER].magnet}&so={selection}"  # See BEP 53.
+    Person(tmp_path / "home").answer("get", magnet, "--output", "new")
+    assert contents(tmp_path / "new" / FOLDER) == contents(seeder.folder / FOLDER)
+
+
+@needs_libtorrent
 def test_existing_files_are_preserved(seeder: Aria2, tmp_path: Path) -> None:
     person = Person(tmp_path / "home")
     (tmp_path / FILM).write_bytes(b"mine")

@@ -55,7 +55,8 @@ def get(
     A link from `send` needs no account. This device then uploads to other recipients until they are done.
 
     Magnet links and torrent files use public BitTorrent, where every participant sees this device's address. They need the
-    `torrent` extra. In your clone: `pipx install --force '.[torrent]'`.
+    `torrent` extra. In your clone: `pipx install --force '.[torrent]'`. The whole torrent is downloaded, even if the link
+    selects files.
 
     For example:
 
