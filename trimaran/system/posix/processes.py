@@ -7,6 +7,7 @@ unrelated network disk that does not respond.
 from __future__ import annotations
 
 import os
+import resource
 import signal
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -23,6 +24,7 @@ if TYPE_CHECKING:
 
 HANGUP_SIGNALS: Final = (signal.SIGHUP,)
 _STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
+_M_ARENA_MAX: Final = -8
 
 
 # --- Other processes ---
@@ -153,7 +155,14 @@ def discard_output(descriptor: int) -> None:
 
 
 def prepare_process() -> None:
-    """Do nothing."""
+    """Under `ulimit -v`, make all threads share one heap, because glibc reserves 64 MiB for each; see mallopt(3)."""
+    if resource.getrlimit(resource.RLIMIT_AS)[0] == resource.RLIM_INFINITY:
+        return
+    from trimaran.system.posix._libc import libc  # noqa: PLC0415 - the library does not need ctypes
+
+    os.environ["MALLOC_ARENA_MAX"] = "1"  # The children inherit the limit.
+    if (mallopt := getattr(libc, "mallopt", None)) is not None:
+        mallopt(_M_ARENA_MAX, 1)
 
 
 def report_failure() -> None:
