@@ -127,8 +127,8 @@ class Folders:
         if problem := await asyncio.to_thread(file_systems.sync_problem, path):
             raise usage_error(
                 f"{path} cannot be synced: {problem}. Nothing was changed.",
-                "Choose a folder on a local disk and outside OneDrive, such as a new one directly in your user folder. "
-                "Documents, Desktop and Pictures are often in OneDrive.",
+                "Choose a folder on a local disk and outside the cloud, such as a new one directly in your user folder. "
+                "Documents, Desktop and Pictures are often in OneDrive or iCloud.",
                 code="folder-unusable",
             )
         if folder.receives:

@@ -17,6 +17,8 @@ from trimaran.system.posix._libc import UNSUPPORTED, libc, raise_errno
 
 HAS_SYNCFS: Final = hasattr(libc, "syncfs")
 _FICLONE: Final = 0x40049409  # See ioctl_ficlone(2).
+# macOS sets this extended attribute on the top directory of each File Provider, such as Documents when it is in iCloud.
+_CLOUD_MARK: Final = b"com.apple.file-provider-domain-id"
 # The types of ext4, XFS, Btrfs, ZFS, F2FS, tmpfs and overlayfs; see statfs(2).
 _LOCAL_FILE_SYSTEMS: Final = (0xEF53, 0x58465342, 0x9123683E, 0x2FC12FC1, 0xF2F52010, 0x01021994, 0x794C7630)
 # The types of NFS, CIFS, SMB2, Ceph, AFS, Lustre, GPFS and BeeGFS.
@@ -87,4 +89,13 @@ def sync_tree(folder: int, path: Path) -> None:
 
 
 def sync_problem(folder: Path) -> str | None:
+    """A cloud service of macOS evicts files, and reading one then blocks for its download, or fails."""
+    if sys.platform == "darwin":
+        path = folder.resolve()
+        is_marked = any(
+            libc.getxattr(bytes(directory), _CLOUD_MARK, None, ctypes.c_size_t(0), 0, 0) >= 0
+            for directory in (path, *path.parents)
+        )
+        if is_marked or path.is_relative_to(Path.home().resolve() / "Library/Mobile Documents"):
+            return "a cloud service, such as iCloud Drive, manages it"
     return None
