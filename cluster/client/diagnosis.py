@@ -30,6 +30,7 @@ from trimaran.network.peer_session import SingleUseConnector, peer_session
 from trimaran.network.proxy import describe_proxy, proxy_for
 from trimaran.network.resolver import CachingResolver
 from trimaran.reports import NetworkCheck, NetworkStep
+from trimaran.system.features import GUARDS_LOCAL_NETWORK
 
 CLOCK_ERROR_SECONDS_MAX: Final = 3600  # Certificates tolerate a day, so a smaller error is never the cause.
 # A step's timeout grows by this many round trips, so that a slow network does not look broken.
@@ -38,6 +39,10 @@ SLOW_ROUND_TRIP_SECONDS: Final = 0.7
 _RESTART_HINT: Final = f"The daemon reads it only when it starts, so then run `{command_line('stop')}` and `{command_line('start')}`."
 _PROXY_HINT: Final = (
     f"Many proxies allow only port 443. Check the address and any password in HTTPS_PROXY. {_RESTART_HINT}"
+)
+_LOCAL_NETWORK_HINT: Final = (
+    "If the tracker's device is on and in this network, macOS blocks the connection. "
+    "Allow Trimaran, Python or your terminal in System Settings > Privacy & Security > Local Network."
 )
 _MTU_HINT: Final = (
     "Either the tracker is stalled, or the network drops large packets, as some hotspots and VPNs do. "
@@ -78,6 +83,7 @@ class _Diagnosis:
         self._url, self._host, self._port = url / "healthz", url.raw_host, url.port
         self._seconds = step_seconds
         self._resolve = CachingResolver()
+        self._addresses = [self._host]  # The host's IP addresses, once its name is resolved.
 
     async def run(self, tls: ssl.SSLContext | None) -> bool:
         opened = await self._open_through_proxy() or await self._open_directly()
@@ -109,7 +115,8 @@ class _Diagnosis:
         if not is_ip_address(self._host):
             try:
                 async with asyncio.timeout(self._seconds):
-                    self._passed("name", ", ".join(await self._resolve(self._host)))
+                    self._addresses = list(await self._resolve(self._host))
+                self._passed("name", ", ".join(self._addresses))
             except OSError, UnicodeError:
                 self._failed(
                     "name", f"{self._host} cannot be resolved", "Check the name, the network and any VPN."
@@ -135,6 +142,12 @@ class _Diagnosis:
     def _tcp_hint(self, error: OSError) -> str:
         if error.errno == errno.ENETUNREACH and (advice := _describe_missing_route(self._host)):
             return advice
+        if (
+            GUARDS_LOCAL_NETWORK
+            and error.errno == errno.EHOSTUNREACH
+            and any(map(is_private, self._addresses))
+        ):
+            return _LOCAL_NETWORK_HINT
         if isinstance(error, ConnectionRefusedError):
             hairpin = (
                 " If it is this network's own public address, the router may accept it only from outside."
