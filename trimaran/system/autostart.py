@@ -21,6 +21,12 @@ if TYPE_CHECKING:
     def has_autostart(home: Path) -> bool:
         """Return whether the service of this home is installed."""
 
+    def is_restarted_after_any_error(home: Path) -> bool:
+        """Return whether this process is the home's service, and its manager restarts it after every exit code but 0.
+
+        Such a manager goes on until the user's session ends, even if the service is removed.
+        """
+
     def boot_command(user: str) -> list[str]:
         """Return the command that makes a user's services start at boot, without a login. It is empty if there is none."""
 

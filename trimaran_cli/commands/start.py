@@ -8,11 +8,12 @@ from typing import Annotated
 from cyclopts import Parameter
 
 from state_machine.schema.names import is_key_user
+from trimaran.errors import Exit, TrimaranError
 from trimaran.formatting import format_user
 from trimaran.hints import LAPTOP_TRACKER_ADVICE, command_line, shell_line
-from trimaran.home import BACKGROUND_LOG, has_tracker
+from trimaran.home import DAEMON_LOG, has_tracker
 from trimaran.reports import StartResult
-from trimaran.system.autostart import boot_command, has_autostart
+from trimaran.system.autostart import boot_command, has_autostart, is_restarted_after_any_error
 from trimaran_cli.commands.common.arguments import (
     AccountName,
     BasePort,
@@ -88,7 +89,7 @@ def start(
             )
         else:
             report = prompt_for_name_if_needed(name, start_as)
-            _print_report(out, report, common.home_folder / BACKGROUND_LOG if map_port else None)
+            _print_report(out, report, common.home_folder / DAEMON_LOG if map_port else None)
             if not report.started and (listen or advertise or map_port):
                 out.note(f"Applied the settings. The daemon listens on {report.listen}.")
             suggest_autostart(out, common.home_folder)
@@ -98,6 +99,20 @@ def start(
         return None
     from trimaran_cli.foreground import run_in_foreground  # noqa: PLC0415 - the engine takes long to load
 
+    async def run_as_restarted_service() -> None:
+        """Run the daemon, but succeed whenever the service manager must not start it again."""
+        if not has_autostart(common.home_folder):  # `stop` has removed the service, and killed its daemon.
+            return
+        try:
+            await run_in_foreground(options, begin, out.note)
+        except TrimaranError as error:
+            # These last until the user acts, as when nobody is logged in or another daemon is running.
+            if error.exit_code not in (Exit.USAGE, Exit.DENIED, Exit.CONFLICT):
+                raise
+            out.error(error)
+
+    if is_restarted_after_any_error(common.home_folder):
+        return run_as_restarted_service()
     return run_in_foreground(options, begin, out.note)
 
 

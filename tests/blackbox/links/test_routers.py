@@ -18,6 +18,7 @@ from testkit.network.routers import (
     received_from_outside,
 )
 from testkit.network_namespaces import Host, Unavailable, limited
+from testkit.processes import wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -104,7 +105,9 @@ def test_send_opens_a_port_by_upnp_and_closes_it(stack: ExitStack, tmp_path: Pat
 def test_status_says_that_the_router_opens_no_port_for_the_tracker(stack: ExitStack, tmp_path: Path) -> None:
     *_, ben = two_homes(stack, "natpmp", tmp_path)
     stack.callback(ben.run, "stop")
-    ben.answer("start", "--name", "ben", "--map-port")
+    said = ben.run("start", "--name", "ben", "--map-port").stdout
+    log = Path(said.partition("The reason is in ")[2].splitlines()[0])
+    wait_until(lambda: "trimaran.peer.router" in log.read_text(), 30, "the named log has the reason")
     assert "forwards no port to it" in ben.answer("status")["own_tracker"]
 
 

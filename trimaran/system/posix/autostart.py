@@ -23,6 +23,16 @@ assert sys.platform != "win32"
 _PROGRAM = ("-E", "-P", "-m", "trimaran")
 _ARGUMENTS = (*_PROGRAM, "start", "--foreground")
 _PROXY_VARIABLES = ("HTTPS_PROXY", "ALL_PROXY", "NO_PROXY")
+_BUNDLE_ID = "local.trimaran.Trimaran"
+_INFO_PLIST = {
+    "CFBundleIdentifier": _BUNDLE_ID,
+    "CFBundleName": "Trimaran",
+    "CFBundleExecutable": "Trimaran",
+    "CFBundlePackageType": "APPL",
+    # macOS takes a script for an Intel program otherwise, and asks for Rosetta.
+    "LSArchitecturePriority": ["arm64", "x86_64"],
+    "NSLocalNetworkUsageDescription": "Trimaran exchanges files with your team's devices on this network.",
+}
 _UNIT = """\
 [Unit]
 Description=Trimaran daemon of {home}
@@ -64,6 +74,9 @@ def install_service(home: Path) -> str:
             "ProgramArguments": [sys.executable, *_ARGUMENTS],
             "EnvironmentVariables": variables,
             "RunAtLoad": True,
+            "KeepAlive": {"SuccessfulExit": False},
+            "ProcessType": "Interactive",  # launchd throttles the CPU and the disk of every other type.
+            "AssociatedBundleIdentifiers": [_BUNDLE_ID],  # Permissions are requested in the bundle's name.
         }
         file.write_bytes(plistlib.dumps(agent))
         return str(file)
@@ -92,6 +105,11 @@ def has_autostart(home: Path) -> bool:
     return _service_file(home).exists()
 
 
+def is_restarted_after_any_error(home: Path) -> bool:
+    """launchd puts the label of a job into this variable."""
+    return os.environ.get("XPC_SERVICE_NAME") == _service_file(home).stem
+
+
 def boot_command(user: str) -> list[str]:
     return ["loginctl", "enable-linger", user] if sys.platform == "linux" else []
 
@@ -107,8 +125,10 @@ def install_launcher(home: Path) -> Path | None:
     """The entry is a desktop entry (freedesktop.org) or, on macOS, an application bundle with a shell script."""
     command = [sys.executable, *_PROGRAM, "ui", "--home", str(home)]
     if sys.platform == "darwin":
-        # macOS runs a bundle without an Info.plist if the executable has the bundle's name.
-        file = Path.home() / "Applications/Trimaran.app/Contents/MacOS/Trimaran"
+        contents = Path.home() / "Applications/Trimaran.app/Contents"
+        contents.mkdir(parents=True, exist_ok=True)
+        (contents / "Info.plist").write_bytes(plistlib.dumps(_INFO_PLIST))
+        file = contents / "MacOS/Trimaran"
         text = f"#!/bin/sh\nexec {shlex.join(command)}\n"
     else:
         data = Path(os.environ.get("XDG_DATA_HOME") or Path.home() / ".local/share")
@@ -139,5 +159,8 @@ def _enable_link(file: Path) -> Path:
 
 
 def _escaped(text: str) -> str:
-    """Escape a quoted value of a systemd unit, in which `%` starts a specifier and `$` a variable."""
-    return text.replace("\\", "\\\\").replace('"', '\\"').replace("%", "%%").replace("$", "$$")
+    """Escape a quoted value of a systemd unit, in which `%` starts a specifier.
+
+    systemd expands `$` only in a command's arguments, and neither in its program nor in `Environment=`.
+    """
+    return text.replace("\\", "\\\\").replace('"', '\\"').replace("%", "%%").replace("\n", "\\n")

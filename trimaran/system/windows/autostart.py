@@ -44,6 +44,10 @@ def has_autostart(home: Path) -> bool:
     return False
 
 
+def is_restarted_after_any_error(home: Path) -> bool:
+    return False
+
+
 def boot_command(user: str) -> list[str]:
     return []
 
