@@ -1,9 +1,9 @@
-"""Moves, suspends and readdresses three laptops that each run a tracker, at random.
+"""Moves, suspends, readdresses and restores three laptops that each run a tracker, at random.
 
     python -m chaos_tests.travel [--seed N] [--events N]
 
-After each event, the laptops that are on must exchange new files if there are at least two, and one of them is at home,
-where it accepts connections. Meanwhile, a client on each laptop reads and writes one register at that laptop's
+After each event, the laptops that are on must exchange new files if at least two of them can vote, and one of those is at
+home, where it accepts connections. The status must then call only working trackers ready. Meanwhile, a client on each laptop reads and writes one register at that laptop's
 tracker, and the history must be linearizable. It needs root, nftables, miniupnpd and libtorrent.
 """
 
@@ -32,8 +32,9 @@ from cluster.client.errors import ApiProblem, TrackerError
 from peer.home.saved_login import load_login
 from state_machine.commands import PublishVersion
 from testkit.network.internet import Internet
-from testkit.network.laptops import Laptop, LaptopTeam
+from testkit.network.laptops import WAIT_SECONDS, Laptop, LaptopTeam
 from testkit.network_namespaces import enter
+from testkit.processes import wait_until
 from trimaran.home import saved_ca_path
 
 REGISTER: Final = "register"
@@ -108,7 +109,17 @@ def possible_events(team: LaptopTeam) -> dict[str, Callable[[], None]]:
         else:
             events[f"{laptop.name} goes home"] = partial(team.go_home, laptop)
         events[f"{laptop.name}'s home gets a new address"] = partial(team.change_public_address, laptop)
+        # A second loss before the first is repaired could take the last copy of a write.
+        if laptop.is_on and not any(other.is_restored for other in team.laptops):
+            events[f"{laptop.name} continues with a copy"] = partial(team.continue_with_copy, laptop)
+            if laptop.backup.exists():
+                events[f"{laptop.name} restores a backup"] = partial(team.go_back, laptop, to_original=False)
+                events[f"{laptop.name} returns to the original"] = partial(team.go_back, laptop, to_original=True)
     return events
+
+
+def _is_ready(laptop: Laptop) -> bool:
+    return bool((laptop.tracker_status() or {}).get("ready"))
 
 
 def play(team: LaptopTeam, choices: random.Random, event_count: int) -> list[float]:
@@ -122,14 +133,20 @@ def play(team: LaptopTeam, choices: random.Random, event_count: int) -> list[flo
             happen()
         running = [laptop for laptop in team.laptops if laptop.is_on]
         outage_seconds = choices.uniform(0, OUTAGE_SECONDS_MAX)
-        if len(running) >= 2 and any(laptop.is_at_home for laptop in running):
+        voters = [laptop for laptop in running if not laptop.is_restored]
+        if len(voters) >= 2 and any(laptop.is_at_home for laptop in voters):
             seconds.append(team.check_sync(*running))
+            for laptop in running:
+                if laptop.is_restored:
+                    wait_until(partial(_is_ready, laptop), WAIT_SECONDS, f"{laptop.name} has caught up")
+                    laptop.is_restored = False
+            team.check_status(next(laptop for laptop in voters if laptop.is_at_home))
             print(
                 f"  {', '.join(laptop.name for laptop in running)} synced after {seconds[-1]:.0f} s",
                 flush=True,
             )
         else:
-            print("  no two laptops can connect", flush=True)
+            print("  no two voters can connect", flush=True)
             time.sleep(outage_seconds)
     for laptop in team.laptops:
         if not laptop.is_on:

@@ -17,11 +17,12 @@ from cluster.api.tracker_health import OTHER_CLUSTER, Unready
 from cluster.api.types import NodeView, Status, StatusResponse
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError, Unavailable
-from trimaran.network.addresses import is_local_url
+from trimaran.network.addresses import is_local_url, is_loopback_url
 from trimaran.reports import Diagnosis
 from trimaran.structs import FrozenStruct, convert_struct
 
 OFFLINE = "it does not answer, and no node that answers is connected to it"
+_OWN_NODE_SECONDS = 1.0
 
 
 class NodeStatus(FrozenStruct):
@@ -84,7 +85,7 @@ async def fetch_status(client: TrackerClient, *, node_seconds_max: float) -> Clu
     A node that does not respond within `node_seconds_max` counts as unreachable, unless it responds to the leader. A
     laptop in a cafe and a server behind a load balancer work, but accept no connections from here.
     """
-    latest = await client.status()
+    latest = await _any_status(client)
     cluster_id = latest.cluster_id
     responses: dict[str, StatusResponse] = {latest.node: latest}
     failures: dict[str, str] = {}
@@ -137,6 +138,17 @@ async def fetch_status(client: TrackerClient, *, node_seconds_max: float) -> Clu
         diverged=diverged,
         space_used_percent=max((percent for percent in percentages if percent is not None), default=None),
     )
+
+
+async def _any_status(client: TrackerClient) -> StatusResponse:
+    try:
+        return await client.status()
+    except Unavailable:
+        # Nodes that hang can use up the time before this device's own node is asked.
+        own = next(filter(is_loopback_url, client.trackers), None)
+        if own is None or (status := await client.probe(own, _OWN_NODE_SECONDS)) is None:
+            raise
+        return status
 
 
 def _only_public_node(running: Sequence[NodeView]) -> NodeView | None:

@@ -6,6 +6,7 @@
     begun           marks that the node has run, so it must never start with an empty log again
     lock            locked while the node runs
     trackers.txt    the URLs of all members, for operator commands while this node is down
+    old-trackers.txt  after `tracker restore`, the URLs of the old cluster's other nodes
     addresses.json  the address book: the known URLs of the nodes in homes, by key
     raft/           the Raft log and snapshots, and the stamp that tells whether they are a copy
     signing/        the keys that sign tokens
@@ -64,6 +65,7 @@ class DataFolder:
         self.cluster = path / "cluster.json"
         self.has_run_marker = path / "begun"
         self.trackers = path / "trackers.txt"
+        self.old_trackers = path / "old-trackers.txt"
         self.address_book_file = path / "addresses.json"
         self.lock = path / "lock"
         self.raft = path / "raft"

@@ -57,6 +57,7 @@ from cluster.node.process import (
     lock_folder,
     raised_gc_thresholds,
 )
+from cluster.node.recovery.old_cluster import watch_old_cluster
 from cluster.node.roaming import AddressMonitor, is_roaming
 from cluster.raft.node import open_node as open_raft_node
 from cluster.service.authority import AuthorityError
@@ -217,6 +218,7 @@ async def open_node(config: NodeConfig, on_fatal: Callable[[str], None]) -> Asyn
             if folder.dht_discovery_marker.exists():
                 periodic_tasks.add("DHT", DhtAnnouncer(folder, service).poll, dht_discovery.POLL_SECONDS)
         background_tasks += [asyncio.create_task(check.run()) for check in (renewal, operators)]
+        background_tasks.append(asyncio.create_task(watch_old_cluster(folder, service)))
         links.add_rounds(periodic_tasks)
         periodic_tasks.add(
             "discovery secret", partial(maintain_discovery_secret, service), MEMBERSHIP_POLL_SECONDS

@@ -19,10 +19,6 @@ class Links:
         """Return the keys of the nodes that a node is connected to, as far as the nodes connected to this one say."""
         return set()
 
-    def nodes_of_other_cluster(self) -> set[str]:
-        """Return the ids of the nodes that still run the cluster from which this one was restored."""
-        return set()
-
     async def take_raft_connection(self, opened: socket.socket, address: str, turn: AsyncCallback) -> bool:
         """Take over a new connection to the API port if it is meant for Raft, or close a silent one. Return whether so.
 

@@ -8,9 +8,10 @@ from __future__ import annotations
 
 import itertools
 import os
+import shutil
 import signal
-from collections.abc import Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
@@ -26,6 +27,7 @@ from testkit.processes import Process, wait_until
 from trimaran.home import lock_holder, tracker_folder
 
 WAIT_SECONDS: Final = 300  # This only guards against a hang.
+STATUS_SECONDS: Final = 45  # The leader notices a missing node after 10 seconds.
 LAST_OCTET_AT_HOME: Final = 2
 
 
@@ -39,6 +41,7 @@ class Laptop:
     router: Host
     last_octet_at_home: int | None
     is_on: bool = True
+    is_restored: bool = False  # Whether its tracker's data was replaced, and has not been seen to catch up.
 
     @property
     def folder(self) -> Path:
@@ -48,6 +51,11 @@ class Laptop:
     @property
     def is_at_home(self) -> bool:
         return self.router.name == self.home_router.name
+
+    @property
+    def backup(self) -> Path:
+        """An earlier state of its tracker's data."""
+        return self.person.home.with_suffix(".backup")
 
     def answer(self, *words: str) -> Any:
         return self.person.answer(*words)
@@ -170,10 +178,43 @@ class LaptopTeam:
         run_on(laptop.router, f"ip link set {laptop.person.host.name} master lan")
         laptop.send_signal(signal.SIGCONT)
 
+    @contextmanager
+    def _replacing_tracker(self, laptop: Laptop) -> Iterator[Path]:
+        laptop.answer("stop")
+        yield tracker_folder(laptop.person.home)
+        laptop.is_restored = True
+        laptop.answer("start")
+
+    def continue_with_copy(self, laptop: Laptop) -> None:
+        """Replace the tracker's data with a copy, as in a move to a new laptop. The original becomes the backup."""
+        with self._replacing_tracker(laptop) as folder:
+            shutil.rmtree(laptop.backup, ignore_errors=True)
+            shutil.copytree(folder.rename(laptop.backup), folder)
+
+    def go_back(self, laptop: Laptop, *, to_original: bool) -> None:
+        """Return to the backup: to the original files, as if the old laptop were used again, or to a copy of them."""
+        with self._replacing_tracker(laptop) as folder:
+            shutil.rmtree(folder)
+            if to_original:
+                laptop.backup.rename(folder)
+            else:
+                shutil.copytree(laptop.backup, folder)
+
     def _unplug(self, laptop: Laptop) -> None:
         run_on(laptop.router, f"ip link set {laptop.person.host.name} nomaster")
 
     # --- checks ---------------------------------------------------------------------------------
+
+    def check_status(self, observer: Laptop) -> None:
+        """Wait until the status calls only trackers ready that run, and have what the observer's has applied."""
+        revision = observer.tracker_status()["revision"]
+
+        def is_true() -> bool:
+            ready = {node["id"] for node in observer.answer("cluster", "status")["nodes"] if node["ready"]}
+            running = filter(None, (laptop.tracker_status() for laptop in self.laptops if laptop.is_on))
+            return ready <= {status["node"] for status in running if status["revision"] >= revision}
+
+        wait_until(is_true, STATUS_SECONDS, f"{observer.name}'s status calls only working trackers ready")
 
     def check_sync(self, *laptops: Laptop) -> float:
         """Save a new file on each laptop, and wait until each has all of them. Return the seconds that this took."""

@@ -45,7 +45,9 @@ class HealthCheck:
     def _check_each_node(self) -> None:
         world, awaited = self._world, {}
         committed = max(world.entries, default=0)
-        for node_id in sorted(_called_ready(world) & world.processes.keys()):
+        if not (called_ready := _called_ready(world)):
+            return  # An election in between is no excuse.
+        for node_id in sorted(called_ready & world.processes.keys()):
             process = world.processes[node_id]
             index, since = self._awaited.get(node_id, (committed, world.clock.now))
             if process.awake and not process.has_lost_history and process.durable_index >= index:

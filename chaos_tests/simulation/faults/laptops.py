@@ -8,7 +8,7 @@ from functools import partial
 from chaos_tests.simulation.cluster.health import READY_SECONDS
 from chaos_tests.simulation.cluster.process import Process
 from chaos_tests.simulation.cluster.world import World
-from chaos_tests.simulation.faults.choice import any_process, awake_processes, restart_later
+from chaos_tests.simulation.faults.choice import any_follower, any_process, awake_processes, restart_later
 
 
 def use_home_timers(world: World) -> None:
@@ -120,6 +120,13 @@ def move(world: World) -> None:
     wake = _sleep(world, old, is_offline=True)
     _move(world, old)
 
+    def isolate_witness() -> None:
+        """Let the new copy and one other node commit entries alone, which only a majority with the old copy lacks."""
+        witness = any_follower(world)
+        if witness is not None and witness != old.node_id and world.processes[witness].awake:
+            world.at_the_latest(seconds, _sleep(world, world.processes[witness], is_offline=True))
+        world.clock.later(seconds, come_back)
+
     def come_back() -> None:
         new = world.processes[old.node_id]
         if world.faults_over or not new.awake or not _may_forget(world, new):
@@ -136,4 +143,5 @@ def move(world: World) -> None:
             world.kill(old)
             restart_later(world, old)
 
-    world.clock.later(world.rng.uniform(1.0, 4.0) * _election_seconds(world), come_back)
+    seconds = world.rng.uniform(0.1, 0.8) * _election_seconds(world)
+    world.clock.later(world.rng.uniform(1.0, 3.0) * _election_seconds(world), isolate_witness)

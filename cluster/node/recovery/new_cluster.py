@@ -46,6 +46,7 @@ from state_machine.limits import TOKEN_LIFETIME_SECONDS_MAX
 from state_machine.recovery import begin_new_cluster, replace_operators_of_nodes
 from state_machine.state.rows import DISCOVERY_SECRET, Operator
 from trimaran.hints import command_line
+from trimaran.system.durable_files import write_durably
 from trimaran.wall_clock import unix_ms
 
 # Receives the loaded state before anything is written. It may revoke access in it, or raise an error to abort.
@@ -83,6 +84,10 @@ async def recover(
         # The review may wait for the operator. This node must not run meanwhile, and the others may return.
         review(old)
         await _check_quorum_is_lost(config, old)
+        book = folder.address_book()
+        others = [member for member in old.members if member.node_id != config.node_id]
+        urls = [url for member in others for url in (member.http, *book.get(member.key_fingerprint, ()))]
+        write_durably(folder.old_trackers, "\n".join(dict.fromkeys(urls)).encode())
         # The steps are ordered so that the old log survives a crash at any point:
         # 1. Build the new log in `raft.new`.
         # 2. Move the old log from `raft` to `old_log`. From then on, `read_node` reads it there.

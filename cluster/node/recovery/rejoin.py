@@ -63,7 +63,7 @@ async def _working_cluster(config: NodeConfig, identity: ClusterIdentity) -> Sta
     urls = list(dict.fromkeys([*known, *(member.http for member in identity.members)]))
     try:
         async with TrackerClient(urls, ca=folder.ca) as client:
-            status = await client.with_timeout(3 * STATUS_SECONDS_MAX).send(Status(linearizable=True))
+            status = await client.with_timeout(STATUS_SECONDS_MAX).send(Status(linearizable=True))
     except TrackerError as error:
         raise NodeConflictError(
             f"the other nodes have no majority without this one: {error.message}",

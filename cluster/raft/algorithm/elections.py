@@ -68,6 +68,8 @@ class Elections:
         if now < self._deadline:
             return
         self.reset_timer()
+        if state.leader_id is not None and state.lagging is not None:
+            state.lagging = state.lagging | {state.leader_id: False}
         if not state.may_stand or not state.journal.is_term_synced:
             return
         self._pre_vote_round += 1

@@ -19,6 +19,7 @@ class Progress:
     commit_sent: int = 0  # The highest commit index sent to the follower.
     reset_at: float | None = None  # When `next_index` was last rewound.
     disk_full: bool = False
+    has_not_responded: bool = True  # Until then, `contact_at` is only the start of a period of grace.
     # The leader's commit index, as of the last time at which the follower had reached the previous value.
     awaited_index: int = 0
     awaited_since: float = inf
@@ -29,6 +30,7 @@ class Progress:
     def record_contact(self, sent_at: float, now: float) -> None:
         """Record a response to the message that was sent at `sent_at`."""
         self.contact_at = max(self.contact_at, min(sent_at, now))
+        self.has_not_responded = False
 
     def add_in_flight(self, last_index: int, size_bytes: int) -> None:
         """Record that a message with the entries up to `last_index` was sent."""

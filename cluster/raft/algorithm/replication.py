@@ -67,9 +67,12 @@ class Replication:
         for progress in state.progress.values():
             if progress.match_index >= progress.awaited_index:
                 progress.awaited_index, progress.awaited_since = state.commit_index, now
-        state.lagging = {
-            node_id: state.is_reachable(node_id) for node_id in state.others if not state.keeps_up(node_id)
-        }
+        state.lagging = {}
+        for node_id in state.others:
+            if before and node_id in before and state.progress[node_id].has_not_responded:
+                state.lagging[node_id] = before[node_id]  # An election says nothing about this node.
+            elif not state.keeps_up(node_id):
+                state.lagging[node_id] = state.is_reachable(node_id)
         return state.lagging != before
 
     def quorum_contact_at(self) -> float:

@@ -6,7 +6,7 @@ import shutil
 import ssl
 import urllib.error
 import urllib.request
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
@@ -39,25 +39,8 @@ def restore_copy(nodes: Nodes, node_id: str, copy: Path) -> None:
     shutil.copytree(copy, nodes.folder(node_id))
 
 
-def test_node_restored_from_an_old_disk_image_catches_up(nodes: Nodes, tmp_path: Path) -> None:
-    ana = nodes.person("ana")
-    nodes.stop("n3")
-    shutil.copytree(nodes.folder("n3"), tmp_path / "image")
-    nodes.start("n3")
-    move_leader("n1", nodes.options | {"TRIMARAN_OPERATOR": str(nodes.data)})
-    for number in range(4):
-        ana.ok("group", "create", f"group-{number}")
-    reached = nodes.status("n1")["revision"]
-    wait_for(lambda: nodes.status("n3")["revision"] >= reached, "n3 to confirm what the image lacks")
-    nodes.kill("n3")
-    restore_copy(nodes, "n3", tmp_path / "image")
-    nodes.start("n3")
-    nodes.wait_for_quorum("n3")
-    nodes.stop("n2")  # From now on, every change needs n3.
-    ana.ok("group", "create", "after")
-
-
-def test_nodes_restored_from_different_times_never_serve_diverged_state(nodes: Nodes, tmp_path: Path) -> None:
+def lose_a_night(nodes: Nodes, tmp_path: Path, restore: Callable[[Nodes, str, Path], None]) -> None:
+    """Register the user `night`, and return n1 and n2 to their state before that. Only these two then run."""
     nodes.stop("n1", "n2", "n3")
     for node_id in ("n1", "n2"):
         shutil.copytree(nodes.folder(node_id), tmp_path / node_id)
@@ -66,25 +49,50 @@ def test_nodes_restored_from_different_times_never_serve_diverged_state(nodes: N
     nodes.person("night")
     wait_for(lambda: nodes.can_sign_in("night", "n3"), "the state at n3")
     nodes.kill("n1", "n2", "n3")
-
     for node_id in ("n1", "n2"):
-        restore_copy(nodes, node_id, tmp_path / node_id)
+        restore(nodes, node_id, tmp_path / node_id)
     nodes.start("n1", "n2")
-    nodes.wait_for_quorum("n1")
-    for name in ("day1", "day2", "day3"):
-        nodes.person(name)
+
+
+def test_restored_nodes_wait_for_the_one_that_has_forgotten_nothing(nodes: Nodes, tmp_path: Path) -> None:
+    lose_a_night(nodes, tmp_path, restore_copy)
+    status = nodes.status("n1")
+    problems = {problem["code"]: problem for problem in status["problems"]}
+    assert not status["quorum"] and problems["tracker-restored"]["trackers"] == ["n1", "n2"]
+    assert problems["tracker-unreachable"]["details"][-1].endswith("trimaran tracker restore DIR")
+
     nodes.start("n3")
-    n3 = nodes.running["n3"].process
+    wait_for(lambda: nodes.status("n1")["tolerates_one_failure"], "all nodes to catch up")
+    nodes.kill("n3")
+    wait_for(lambda: nodes.can_sign_in("night", "n1"), "the restored nodes to serve what they had lost")
 
-    def is_settled() -> bool:
-        return n3.poll() is not None or (
-            nodes.can_sign_in("day3", "n3") and not nodes.can_sign_in("night", "n3")
-        )
 
-    wait_for(is_settled, "n3 to stop, or to have the state of the others")
-    if n3.poll() is not None:
-        message = nodes.running.pop("n3").process.communicate()[1]
-        assert "trimaran tracker restore" in message
+def roll_back_disk(nodes: Nodes, node_id: str, copy: Path) -> None:
+    """Leave the traces of a rollback below the file system: none."""
+    for old in (copy / "raft").glob("journal*"):
+        (nodes.folder(node_id) / "raft" / old.name).write_bytes(old.read_bytes())
+
+
+def test_node_with_a_conflicting_log_stays_stopped_until_it_rejoins(nodes: Nodes, tmp_path: Path) -> None:
+    lose_a_night(nodes, tmp_path, roll_back_disk)
+    nodes.wait_for_quorum("n1")
+    for node_id in ("n1", "n2", "n1"):  # The terms overtake that of n3, so the logs differ at its commit index.
+        move_leader(node_id, nodes.options | {"TRIMARAN_OPERATOR": str(nodes.data)})
+    nodes.person("day")
+    folder = str(nodes.folder("n3"))
+    for exit_code in (1, 8):
+        stopped = nodes.run("tracker", "run", "--data-dir", folder)
+        assert stopped.code == exit_code and "trimaran tracker rejoin" in stopped.err, stopped
+
+    nodes.stop("n2")
+    assert "no majority" in nodes.run("tracker", "rejoin", folder, "--yes").err
+    nodes.start("n2")
+    nodes.wait_for_quorum("n1", "n2")
+    assert Path(nodes.ok("tracker", "rejoin", folder, "--yes")["old_log"]).is_dir()
+    nodes.start("n3")
+    wait_for(lambda: nodes.status("n1")["tolerates_one_failure"], "n3 to catch up")
+    nodes.kill("n1")
+    wait_for(lambda: nodes.can_sign_in("day", "n3"), "n3 to serve the state of the others")
 
 
 def test_cloned_node_is_reported_by_both_instances(nodes: Nodes, tmp_path: Path) -> None:
