@@ -3,10 +3,11 @@
 No node records where the others' peers are. It asks all of them at once, on their HTTP ports:
 
 1. It sends `TRIMARAN-FIND KEY`, where the key is a peer id or a ticket.
-2. The node that has the key answers with a nonce. The others close the connection.
+2. The node that has the key answers with a nonce, which ends in a tag of its id. The others close the connection.
 3. It sends the client's address, signed together with the nonce, the key and that node's id, and then the client's bytes.
 
-The signature is needed because the target peer may dial that address.
+The signature is needed because the target peer may dial that address. The tag is needed because a node may have an
+address that another has had, and then also gets the query that is meant for the other.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ import secrets
 import socket
 from dataclasses import dataclass
 from functools import partial
+from hashlib import sha256
 from typing import Final
 
 from cluster.api import types as t
@@ -29,7 +31,8 @@ from trimaran.network.dialing import closed_on_error, open_directly, race, recei
 from trimaran.network.resolver import CachingResolver
 
 QUERY: Final = re.compile(rb"TRIMARAN-FIND ([0-9a-z]{32,52})\n")
-_NONCE_BYTES: Final = 16
+_NONCE_BYTES: Final = 16  # Including the tag.
+_TAG_BYTES: Final = 4
 _HEADER_BYTES: Final = 320  # The signed address is padded with spaces to this length.
 
 
@@ -66,7 +69,7 @@ class Forwarding:
 
     async def accept(self, connection: socket.socket, key: str) -> t.SocketAddress:
         """Answer a query that has been read already, and return the address of the forwarded client."""
-        nonce = secrets.token_bytes(_NONCE_BYTES)
+        nonce = secrets.token_bytes(_NONCE_BYTES - _TAG_BYTES) + _tag(self.node_id)
         await asyncio.get_running_loop().sock_sendall(connection, nonce)
         header = await receive_exactly(connection, _HEADER_BYTES)
         signature, _, address = header.decode(errors="replace").rstrip().partition(" ")
@@ -88,7 +91,15 @@ class Forwarding:
     async def _ask(self, node: NodeInfo, url: str, key: str) -> tuple[socket.socket, str]:
         with closed_on_error(await open_directly(*host_and_port(url), self._resolve)) as opened:
             await asyncio.get_running_loop().sock_sendall(opened, f"TRIMARAN-FIND {key}\n".encode())
-            return opened, _challenge(await receive_exactly(opened, _NONCE_BYTES), key, node.node_id)
+            nonce = await receive_exactly(opened, _NONCE_BYTES)
+            other_tags = {_tag(other.node_id) for other in self._other_nodes()} - {_tag(node.node_id)}
+            if nonce[-_TAG_BYTES:] in other_tags:
+                raise ConnectionRefusedError(f"another node has this address of {node.node_id}")
+            return opened, _challenge(nonce, key, node.node_id)
+
+
+def _tag(node_id: str) -> bytes:
+    return sha256(node_id.encode()).digest()[:_TAG_BYTES]
 
 
 def _challenge(nonce: bytes, key: str, node_id: str) -> str:

@@ -6,6 +6,7 @@ import asyncio
 import socket
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
@@ -13,6 +14,7 @@ from unittest.mock import Mock
 import pytest
 
 from cluster.api import certificates, signatures
+from cluster.api import types as t
 from cluster.consensus import NodeInfo
 from cluster.service.links import Links
 from cluster.service.peers import relay as relay_module
@@ -22,6 +24,7 @@ from cluster.service.settings import ServiceSettings
 from testkit.logins import peer_id
 from testkit.waiting import HANG_SECONDS
 from trimaran.network.dialing import client_hello
+from trimaran.tasks import cancel_and_wait
 
 ADAS = peer_id("ada's")
 OTHER_NODES_KEY = certificates.new_key()
@@ -189,3 +192,54 @@ async def test_only_a_node_can_state_the_address_of_a_caller(tmp_path: Path, for
             else:
                 message = await peer.messages.get()
                 assert message and message.caller and message.caller.ip == "203.0.113.9"
+
+
+async def test_a_call_reaches_a_node_at_the_former_address_of_another() -> None:
+    loop, caller = asyncio.get_running_loop(), t.SocketAddress(ip="203.0.113.9", port=80)
+    keys = {node_id: certificates.new_key() for node_id in ("ana", "ben", "cho")}
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        listener.setblocking(False)
+        port = listener.getsockname()[1]
+        nodes = [
+            NodeInfo(name, "", f"https://127.0.0.1:{port}", certificates.key_fingerprint(key.public_key()))
+            for name, key in keys.items()
+        ]
+
+        def forwarding(node_id: str) -> Forwarding:
+            consensus = Mock(node_id=node_id, status=lambda: Mock(nodes=[Mock(info=node) for node in nodes]))
+            return Forwarding(consensus, Mock(sign=partial(signatures.sign, keys[node_id])), Links())
+
+        async def answer_as_cho() -> list[t.SocketAddress]:
+            """Answer both queries, one after the other."""
+            callers = []
+            for _ in range(2):
+                with (await loop.sock_accept(listener))[0] as connection, suppress(OSError):
+                    await received(connection)
+                    callers.append(await forwarding("cho").accept(connection, ADAS))
+            return callers
+
+        answering = asyncio.create_task(answer_as_cho())
+        try:
+            async with asyncio.timeout(HANG_SECONDS):
+                with await forwarding("ana").find(ADAS, caller):
+                    assert await answering == [caller]
+        finally:
+            await cancel_and_wait(answering)
+
+
+async def test_a_call_reaches_a_node_whose_nonce_names_nobody() -> None:
+    """The nonces of release 1.2 are entirely random."""
+    loop, caller = asyncio.get_running_loop(), t.SocketAddress(ip="203.0.113.9", port=80)
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        listener.setblocking(False)
+        other_node = NodeInfo("n2", "", f"https://127.0.0.1:{listener.getsockname()[1]}", "")
+        consensus = Mock(node_id="n1", status=lambda: Mock(nodes=[Mock(info=other_node)]))
+        forwarding = Forwarding(consensus, Mock(sign=partial(signatures.sign, OTHER_NODES_KEY)), Links())
+        finding = asyncio.create_task(forwarding.find(ADAS, caller))
+        with (await loop.sock_accept(listener))[0] as connection:
+            assert await received(connection) == f"TRIMARAN-FIND {ADAS}\n".encode()
+            await loop.sock_sendall(connection, bytes(16))
+            with await finding:
+                signature = (await received(connection)).split()[0].decode()
+    signer = signatures.signer_of(signature, "forwarding", f"{bytes(16).hex()} {ADAS} n2 203.0.113.9 80")
+    assert signer == certificates.key_fingerprint(OTHER_NODES_KEY.public_key())
