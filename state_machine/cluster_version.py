@@ -19,7 +19,7 @@ FIRST_CLUSTER_VERSION: Final = 1
 CLUSTER_VERSION_1_1: Final = 2  # Release 1.1 records each peer's release, and repeats lost removals.
 # Release 1.2 has timers for trackers in homes, the discovery secret, and separate history limits for access keys.
 CLUSTER_VERSION_1_2: Final = 3
-CLUSTER_VERSION_1_3: Final = 4  # Release 1.3 records withdrawn content.
+CLUSTER_VERSION_1_3: Final = 4  # Release 1.3 records withdrawn content, and ends a lease with its login.
 CLUSTER_VERSION_MAX: Final = CLUSTER_VERSION_1_3  # The highest cluster version that this release supports.
 
 

@@ -31,7 +31,7 @@ from trimaran.network.acceptor import client_network
 from trimaran.releases import release_of
 
 # The fields of commands that come from the node's clock and settings, and so differ between retries.
-_TIME_FIELDS = frozenset({"at_ms", "expires_ms", "stale_after_ms", "token_expiry_ms"})
+_TIME_FIELDS = frozenset({"at_ms", "ended_ms", "expires_ms", "stale_after_ms", "token_expiry_ms"})
 NO_OPERATOR = Operator(name="", key="")
 NO_LOGIN = LoginClaims(peer_id="", key="", name="")
 

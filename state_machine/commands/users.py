@@ -50,6 +50,8 @@ class EndLogin(Command, tag="login.end"):
     peer_id: str
     login_key: str
     token_expiry_ms: Milliseconds = 0
+    # The time of the logout. Request ids are checked against a field named `at_ms`, which old log entries would fail.
+    ended_ms: Milliseconds = 0
 
 
 class ResumeLogin(Command, tag="login.resume"):

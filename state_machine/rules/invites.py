@@ -197,7 +197,7 @@ def recover_user(state: State, command: RecoverUser, draft: Draft) -> Any:
         remove_lost_peer(state, command, draft)
     else:
         changed = replace(user, password_hash=NO_PASSWORD)
-        revoke_account(state, draft, command.user, changed, command.token_expiry_ms, may_resume=False)
+        revoke_account(state, draft, command, changed, may_resume=False)
         lock_out_peers(state, command.user, command.at_ms)
     grant = DeviceGrant(command.user)
     invite = Invite(
@@ -217,7 +217,7 @@ def remove_lost_peer(state: State, command: RecoverUser, draft: Draft) -> None:
     state.users.put(user, replace(find_user(state, user), password_hash=NO_PASSWORD))
     for peer_id, peer in state.user_peers(user).items():
         if peer.used_password:
-            log_out(state, peer_id, may_resume=False)
+            log_out(state, peer_id, command.at_ms, may_resume=False)
     remove_peer(state, RemovePeer(command.peer_id, user, command.at_ms, command.token_expiry_ms), draft)
 
 

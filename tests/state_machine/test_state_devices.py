@@ -9,6 +9,7 @@ from state_worlds import run
 
 from state_machine import commands as c
 from state_machine import limits
+from state_machine.cluster_version import CLUSTER_VERSION_1_2, CLUSTER_VERSION_1_3
 from state_machine.errors import Code
 from state_machine.machine import StateMachine
 from state_machine.outcomes import Applied, RuleRejection
@@ -225,3 +226,40 @@ def test_losing_a_device_keeps_the_invited_devices_logged_in(machine: StateMachi
     ok(machine, link(), use(B), link(), c.RecoverUser("ben", "3" * 64, 100, 4, LATER_MS, A))
     assert is_valid(machine, B)
     assert rejection(machine, use(C)) == Code.DENIED
+
+
+def announcement(peer_id: str) -> c.AnnouncePeers:
+    return c.AnnouncePeers((c.Announcement(peer_id, "ben", ("https://pc:9000",), (), True, False),), 3)
+
+
+@pytest.mark.parametrize(
+    "ending",
+    [
+        c.EndLogin("ben", A, "first", LATER_MS, 5),
+        c.ChangePassword("ben", "new", 5, LATER_MS),
+        c.DisableUser("ben", 5, LATER_MS),
+        c.RecoverUser("ben", SECRET, 100, 5, LATER_MS),
+        c.RecoverUser("ben", SECRET, 100, 5, LATER_MS, peer_id=B),
+    ],
+)
+def test_a_lease_ends_with_its_login(machine: StateMachine, ending: c.AnyCommand) -> None:
+    ok(machine, c.RaiseClusterVersion(CLUSTER_VERSION_1_3), c.PutPeer(B, "ben", 1, "other"), announcement(A))
+    ok(machine, ending)
+    assert A not in machine.state.leases and machine.state.peers[A].last_seen_ms == 5
+    ok(machine, announcement(A), c.RenewPeers((A,)))  # These were on their way when the login ended.
+    assert A not in machine.state.leases
+
+
+def test_a_new_login_ends_the_lease_of_the_one_that_it_replaces(machine: StateMachine) -> None:
+    ok(machine, c.RaiseClusterVersion(CLUSTER_VERSION_1_3), announcement(A))
+    ok(machine, c.PutPeer(A, "ben", 4, "first", "pc", "h"))
+    assert A in machine.state.leases
+    ok(machine, c.PutPeer(A, "ben", 5, "second", "pc", "h"))
+    assert A not in machine.state.leases
+    ok(machine, announcement(A))
+    assert A in machine.state.leases
+
+
+def test_a_logout_in_the_log_of_an_earlier_release_keeps_the_lease(machine: StateMachine) -> None:
+    ok(machine, c.RaiseClusterVersion(CLUSTER_VERSION_1_2), announcement(A), c.EndLogin("ben", A, "first"))
+    assert A in machine.state.leases

@@ -130,7 +130,7 @@ async def log_out(service: Service, request: Request, _: t.LogOut) -> t.Done:
     if request.is_logged_out:
         return t.Done()
     login = request.login
-    command = EndLogin(login.user, login.peer_id, login.key, service.token_expiry_ms())
+    command = EndLogin(login.user, login.peer_id, login.key, service.token_expiry_ms(), service.wall_ms())
     outcome = await service.write_without_login_check(request, command)
     return t.Done(revision=outcome.revision)
 

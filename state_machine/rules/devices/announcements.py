@@ -19,7 +19,7 @@ from msgspec import Struct, field
 from msgspec.structs import replace
 
 from state_machine import limits
-from state_machine.cluster_version import CLUSTER_VERSION_1_1
+from state_machine.cluster_version import CLUSTER_VERSION_1_1, CLUSTER_VERSION_1_3
 from state_machine.commands import Announcement, AnnouncePeers, SwarmUpdate
 from state_machine.draft import Draft, WorkBudget
 from state_machine.outcomes import AnnounceResult, DroppedUpdate, DropReason
@@ -57,7 +57,7 @@ def plan_announcement(state: State, announcement: Announcement) -> tuple[Announc
     """Return the response to an announcement and the changes that it would make. Does not modify the state."""
     plan = AnnouncementPlan()
     peer = state.peers.get(announcement.peer_id)
-    if peer is None or peer.user != announcement.user:
+    if peer is None or peer.user != announcement.user or _is_logged_out(state, peer):
         return AnnounceResult(known=False, needs_full_announcement=True), plan
     has_lease = announcement.peer_id in state.leases
     if announcement.leaving:
@@ -86,6 +86,13 @@ def plan_announcement(state: State, announcement: Announcement) -> tuple[Announc
     dropped: list[DroppedUpdate] = []
     _plan_swarm_entries(state, plan, announcement, dropped)
     return AnnounceResult(known=True, needs_full_announcement=not has_full_list, dropped=tuple(dropped)), plan
+
+
+def _is_logged_out(state: State, peer: Peer) -> bool:
+    """Return whether a person's device has lost its login. An announcement that was on its way must begin no lease."""
+    return (
+        not peer.login_revision and peer.user in state.users and state.cluster_version >= CLUSTER_VERSION_1_3
+    )
 
 
 def must_wait(state: State, announcement: Announcement, group: str) -> bool:

@@ -29,7 +29,7 @@ from state_machine.draft import Draft
 from state_machine.errors import Error, RuleError
 from state_machine.rules.permissions import emit_logins_revoked, revoke_tokens_of_user
 from state_machine.rules.registry import rule
-from state_machine.rules.swarms import end_lease, forget_peer
+from state_machine.rules.swarms import end_lease, end_lease_of_login, forget_peer
 from state_machine.rules.users import find_user, require_enabled_user
 from state_machine.rules.validation import check_name, check_peer_id
 from state_machine.schema.invites import DeviceGrant
@@ -69,6 +69,8 @@ def put_peer(state: State, command: PutPeer, draft: Draft) -> None:
         is_locked_out=False,
     )
     state.peers.put(peer_id, logged_in)
+    if peer.login_key != command.login_key:
+        end_lease_of_login(state, peer_id, command.at_ms)
 
 
 def _make_room(state: State, draft: Draft, command: PutPeer) -> None:
