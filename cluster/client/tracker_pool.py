@@ -95,6 +95,7 @@ class TrackerPool:
         self.candidates = Candidates(urls, jitter)
         self._set_discovered(discovered)
         self.public_urls_of_homes: dict[str, tuple[str, ...]] = {}
+        self.has_homes = False  # Whether the latest status showed a node in a home.
         self.trusted_ca = TrustedCa(ca, client_certificate)
         self.connector = LifoConnector(tracker_dialer(), keepalive_timeout=30.0)
         self._http = aiohttp.ClientSession(
@@ -215,14 +216,14 @@ class TrackerPool:
 
     async def update_from_status(self, response: StatusResponse) -> None:
         """Update the known nodes and the trusted CA from an authenticated status response."""
-        has_homes = bool(response.addresses) or any(node.addresses != [] for node in response.nodes)
-        self._next_discovery_at = self._clock() + (HOME_LEARN_SECONDS if has_homes else LEARN_SECONDS)
+        self.has_homes = bool(response.addresses) or any(node.addresses != [] for node in response.nodes)
+        self._next_discovery_at = self._clock() + (HOME_LEARN_SECONDS if self.has_homes else LEARN_SECONDS)
         self.candidates.node_count = len(response.nodes)
         # An outdated node without a quorum serves nothing, and the others may have been upgraded.
         self._outdated_release = response.version if response.quorum and is_outdated(response.version) else ""
         urls = [*response.addresses, *(url for node in response.nodes for url in node.urls)]
         # A node in a home that has no quorum may know less than this client, and none tells everything to everyone.
-        if (has_homes and not response.quorum) or any(node.addresses is None for node in response.nodes):
+        if (self.has_homes and not response.quorum) or any(node.addresses is None for node in response.nodes):
             urls += self.candidates.urls()
         self._set_discovered(urls)
         self.public_urls_of_homes = {
@@ -238,15 +239,15 @@ class TrackerPool:
         return tuple(url for url in node.addresses if not is_local_url(url))
 
     async def watch(
-        self, request: Callable[[int], EncodedRequest], since: int, silence_seconds: float
+        self, request: Callable[[int], EncodedRequest], since: int, silence_seconds: float, first_tracker: str
     ) -> AsyncIterator[WatchMessage | Heartbeat]:
         """Yield events after revision `since`, and heartbeats, failing over as needed. See `WatchStream`.
 
         `request` builds the request that resumes after a given revision. A tracker that sends no heartbeat or
-        event for `silence_seconds` counts as failed.
+        event for `silence_seconds` counts as failed. `first_tracker`, unless it is "", is tried first.
         """
         watch = WatchStream(self._exchange, self.candidates, self._clock, silence_seconds)
-        async with aclosing(watch.messages(request, since)) as stream:
+        async with aclosing(watch.messages(request, since, first_tracker)) as stream:
             async for item in stream:
                 self._reject_outdated_trackers()
                 # Key events signal membership changes. A new node first adds its signing key, and may soon be

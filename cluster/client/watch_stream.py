@@ -142,9 +142,11 @@ class WatchStream:
         self._has_heartbeat = False  # Whether the current connection has delivered a heartbeat.
 
     async def messages(
-        self, request: Callable[[int], EncodedRequest], since: int
+        self, request: Callable[[int], EncodedRequest], since: int, first_tracker: str = ""
     ) -> AsyncGenerator[WatchMessage | Heartbeat]:
         """Yield messages after revision `since`, and heartbeats. `request` builds the request for a revision.
+
+        The first connection goes to the URL `first_tracker`, if that is a known tracker.
 
         Raises `HistoryGone` if the stream cannot be resumed, and `ApiProblem` for other rejections, such as
         a revoked login.
@@ -155,7 +157,9 @@ class WatchStream:
         # A round tries each tracker once, best first. The backoff and the connect timeout grow with each round
         # in which no tracker worked.
         while True:
-            for url in self._candidates.ranked(self._clock()):
+            urls = sorted(self._candidates.ranked(self._clock()), key=first_tracker.__ne__)
+            first_tracker = ""
+            for url in urls:
                 # A changed setting, for example, restarts the client's owner.
                 if self._exchange.is_closed:
                     raise Unavailable(

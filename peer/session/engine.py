@@ -196,6 +196,8 @@ class Engine:
             limits_by_network=settings.is_send_link,
             piece_read_seconds=self.timings.piece_read_seconds,
         )
+        self.server.uploads.before_upload = agent.watch_check.wait_until_checked
+        agent.watch_check.is_uploading = lambda: len(self.server.uploads) > 0
         self.server.http.intercept = self.dialer.rendezvous.take_reversal
         self.copy_check = CopyCheck(agent, self.peer_client, self.server.verifier)
         self.public_links = PublicLinks(

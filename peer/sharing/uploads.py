@@ -7,7 +7,7 @@ event loop.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from typing import Final
 
@@ -33,6 +33,8 @@ class Uploads:
 
     def __init__(self, *, seconds_left: Callable[[Claims], float]) -> None:
         self.limiter = RateLimiter()  # Shared by all uploads.
+        # Awaited before an upload sends anything. `recheck` can abort the upload meanwhile.
+        self.before_upload: Callable[[], Awaitable[None]] | None = None
         self._seconds_left = seconds_left
         self._loop = asyncio.get_running_loop()
         # The token claims and manifest id of each upload.
@@ -68,6 +70,8 @@ class Uploads:
         expiry = self._loop.call_later(self._seconds_left(claims), reset, transport)
         self._active[transport] = claims, swarm.manifest_id
         try:
+            if self.before_upload is not None:
+                await self.before_upload()
             await response.prepare(request)
             remaining = memoryview(body)  # Slicing a memoryview does not copy, unlike slicing bytes.
             while remaining:

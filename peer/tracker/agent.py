@@ -33,6 +33,7 @@ from peer.tracker.group_watch import GroupWatch
 from peer.tracker.relay_client import RelayClient
 from peer.tracker.saved_permissions import SavedPermissions
 from peer.tracker.swarm_listeners import SwarmListeners
+from peer.tracker.watch_check import WatchCheck
 from trimaran.network.monitor import NetworkMonitor
 from trimaran.tasks import cancel_and_wait
 
@@ -106,6 +107,7 @@ class TrackerAgent:
             self._tasks,
         )
         self._watch.on_heartbeat = self.relay.follow_watch
+        self.watch_check = WatchCheck(client, self._watch, lambda: self.trackers_unreachable)
         self._saved_settings = {
             "permissions": rights.setting,
             "the tracker cache": self.cache.setting,
@@ -120,6 +122,7 @@ class TrackerAgent:
         supervise = self._tasks.supervise
         self.announcer.start(self._tasks)
         supervise("the watch of the groups", self._watch.run, scope=ALL_FOLDERS)
+        supervise("the check of the watch", self.watch_check.run)
         supervise("the refresh of the signing keys", self._watch.run_key_refresh)
         supervise("the relay connection", self.relay.run)
         supervise("the renewal of credentials", self._run_checks, scope=ALL_FOLDERS)
