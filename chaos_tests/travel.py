@@ -114,7 +114,9 @@ def possible_events(team: LaptopTeam) -> dict[str, Callable[[], None]]:
             events[f"{laptop.name} continues with a copy"] = partial(team.continue_with_copy, laptop)
             if laptop.backup.exists():
                 events[f"{laptop.name} restores a backup"] = partial(team.go_back, laptop, to_original=False)
-                events[f"{laptop.name} returns to the original"] = partial(team.go_back, laptop, to_original=True)
+                events[f"{laptop.name} returns to the original"] = partial(
+                    team.go_back, laptop, to_original=True
+                )
     return events
 
 

@@ -148,7 +148,14 @@ WITHOUT: dict[str, Corrections] = {
         )
     ),
     "20-pre_vote": Corrections(
-        patches=((Elections, "tick", "    self._pre_vote_round += 1", "    return self._start_election(is_unanimous=False)"),)
+        patches=(
+            (
+                Elections,
+                "tick",
+                "    self._pre_vote_round += 1",
+                "    return self._start_election(is_unanimous=False)",
+            ),
+        )
     ),
     "22-learner_first": Corrections(
         patches=(

@@ -28,7 +28,11 @@ async def watch_old_cluster(folder: DataFolder, service: Service) -> None:
             async with TrackerClient(urls, ca=folder.ca) as client:
                 answers = await asyncio.gather(*(client.probe(url, STATUS_SECONDS_MAX) for url in urls))
             service.other_cluster = sorted(
-                {status.node or "" for status in answers if status and status.cluster_id != service.settings.cluster_id}
+                {
+                    status.node or ""
+                    for status in answers
+                    if status and status.cluster_id != service.settings.cluster_id
+                }
             )
             await asyncio.sleep(POLL_SECONDS)
         service.other_cluster = []

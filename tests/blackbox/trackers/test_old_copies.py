@@ -76,7 +76,11 @@ def roll_back_disk(nodes: Nodes, node_id: str, copy: Path) -> None:
 def test_node_with_a_conflicting_log_stays_stopped_until_it_rejoins(nodes: Nodes, tmp_path: Path) -> None:
     lose_a_night(nodes, tmp_path, roll_back_disk)
     nodes.wait_for_quorum("n1")
-    for node_id in ("n1", "n2", "n1"):  # The terms overtake that of n3, so the logs differ at its commit index.
+    for node_id in (
+        "n1",
+        "n2",
+        "n1",
+    ):  # The terms overtake that of n3, so the logs differ at its commit index.
         move_leader(node_id, nodes.options | {"TRIMARAN_OPERATOR": str(nodes.data)})
     nodes.person("day")
     folder = str(nodes.folder("n3"))

@@ -19,32 +19,35 @@ from chaos_tests.simulation.run import kind_of, run, run_many, summarise
 from cluster.raft.messages import Ack
 
 SECONDS = 8.0
-STALL = "stall-give_way"
+STALL, FROZEN = "stall-give_way", "status-leader_judges"
 
 # For each correction, a seed that is known to fail without it. The other seeds are tried as a fallback.
 KNOWN_FAILING_SEEDS = {
     "2-keep_suffix_after_snapshot": 0,
     "5-truncate_only_conflicts": 5,
     "6-compact_behind_snapshot_only": 1,
-    "8-acks_carry_term": 8,
+    "8-acks_carry_term": 24,
     "15-deadlines": 0,
-    "16-stable_repair_hint": 143,
+    "16-stable_repair_hint": 308,
     "19-disk_full_survived": 2,
     "21-apply_before_answer": 0,
     "22-membership_from_log": 3,
     "22-one_change_at_a_time": 3,
     "22-removed_is_told": 3,
-    "1-snapshot_never_commits": 69,
-    "3-compaction_is_one_step": 0,
-    "4-wait_for_sync": 33,
+    "1-snapshot_never_commits": 73,
+    "3-compaction_is_one_step": 126,
+    "4-wait_for_sync": 28,
     "10-torn_tail_is_dropped": 2,
-    "11-vote_is_durable": 122,
+    "11-vote_is_durable": 15,
     "12-rejections_are_values": 0,
     "13-read_barrier": 0,
     "14-requests_are_remembered": 0,
-    "20-pre_vote": 6,
+    "20-pre_vote": 8,
     "22-learner_first": 2,
-    "23-keep_tail": 7,
+    "23-keep_tail": 9,
+    "restore-does_not_vote": 7,
+    "restore-old_copy_is_barred": 315,
+    "restore-conflict_stops": 13,
 }
 
 # Each of these must occur in at least one of the sixty seeds, to show that the fault is still effective.
@@ -96,7 +99,7 @@ REQUIRED_FAULTS = (
 
 
 @pytest.mark.parametrize("seed", range(len(scenarios.KINDS)), ids=kind_of)
-@pytest.mark.ci_cases("disk", "members", "isolation")
+@pytest.mark.ci_cases("disk", "members", "isolation", "backups")
 def test_each_scenario_passes(seed: int) -> None:
     result = run(seed, SECONDS)
     assert not result.violations, f"--seed {seed} --seconds {SECONDS:g}"
@@ -118,7 +121,7 @@ def test_sixty_seeds_pass_and_every_fault_occurs() -> None:
     assert [kind for kind, count in fault_counts.items() if not count] == []
 
 
-@pytest.mark.parametrize("name", sorted(WITHOUT.keys() - {STALL}))
+@pytest.mark.parametrize("name", sorted(WITHOUT.keys() - {STALL, FROZEN}))
 @pytest.mark.slow
 @pytest.mark.ci_cases(
     "1-snapshot_never_commits",
@@ -127,6 +130,8 @@ def test_sixty_seeds_pass_and_every_fault_occurs() -> None:
     "22-removed_is_told",
     "4-wait_for_sync",
     "6-compact_behind_snapshot_only",
+    "restore-does_not_vote",
+    "restore-conflict_stops",
 )
 def test_run_fails_without_one_correction(name: str) -> None:
     first = KNOWN_FAILING_SEEDS[name]
@@ -140,6 +145,13 @@ def test_the_health_check_fails_unless_a_node_with_a_stalled_disk_gives_way() ->
     assert not result.violations and result.fault_counts["all_disks_slow"]
     (violation,) = run(seed, 60.0, WITHOUT[STALL]).violations
     assert violation.startswith("a ready majority accepts no write")
+
+
+@pytest.mark.long
+def test_the_health_check_fails_if_a_frozen_node_counts_as_ready() -> None:
+    assert not run(62, 60.0).violations
+    (violation,) = run(62, 60.0, WITHOUT[FROZEN]).violations
+    assert violation.startswith("a ready node does not help to commit")
 
 
 def test_summary_reports_totals_faults_and_replay_command() -> None:

@@ -40,7 +40,9 @@ def folder(tmp_path: Path) -> Path:
     assert not is_restored(folder)
     (folder / SEGMENT).write_bytes(b"entries")
     while (folder / SEGMENT).stat().st_ctime_ns == (folder / "lock").stat().st_ctime_ns:
-        (folder / SEGMENT).write_bytes(b"entries")  # No real copy is made in the clock tick of the first start.
+        (folder / SEGMENT).write_bytes(
+            b"entries"
+        )  # No real copy is made in the clock tick of the first start.
     return folder
 
 
@@ -146,7 +148,9 @@ def test_an_old_copy_is_ignored_and_learns_that_it_is_one() -> None:
     assert not votes(node) and node.core.catch_up.stamp.generation > 9
 
 
-@pytest.mark.parametrize("previous", [(4, 2), (3, 2), (1, 2)], ids=["at the commit index", "before it", "at the first entry"])
+@pytest.mark.parametrize(
+    "previous", [(4, 2), (3, 2), (1, 2)], ids=["at the commit index", "before it", "at the first entry"]
+)
 def test_a_conflict_stops_the_node_for_good(previous: tuple[int, int]) -> None:
     node = LoneNode()
     node.append([entry(index, 1) for index in range(2, 5)], commit=4)
@@ -161,11 +165,17 @@ def test_the_leader_tells_all_who_does_not_keep_up() -> None:
     node = LoneNode(5)
     node.lead()
     for _ in range(110):
-        for node_id, index in (("n2", 2), ("n3", 2), ("n4", 1)):  # n4 responds without storing, and n5 is frozen.
+        for node_id, index in (
+            ("n2", 2),
+            ("n3", 2),
+            ("n4", 1),
+        ):  # n4 responds without storing, and n5 is frozen.
             node.acknowledge(node_id, index)
         node.advance()
     follower = LoneNode(5)
-    follower.receive("n2", AppendEntries(1, 1, 1, 0, [], 5.0, 0.0, lagging=node.of(AppendEntries)[-1].lagging))
+    follower.receive(
+        "n2", AppendEntries(1, 1, 1, 0, [], 5.0, 0.0, lagging=node.of(AppendEntries)[-1].lagging)
+    )
     for status in (node.core.status(), follower.core.status()):
         assert [member.standing for member in status.nodes[3:]] == [Standing.BEHIND, Standing.SILENT]
         assert [member.is_working for member in status.nodes] == [True, True, True, False, False]

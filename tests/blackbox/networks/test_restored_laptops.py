@@ -1,0 +1,96 @@
+"""What members are told, and what they run, when the tracker on a laptop is restored, frozen or split from the others."""
+
+from __future__ import annotations
+
+import signal
+
+import pytest
+
+from testkit.network.internet import Internet
+from testkit.network.laptops import WAIT_SECONDS, Laptop, LaptopTeam
+from testkit.processes import wait_until
+from trimaran.home import tracker_folder
+
+pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
+
+
+@pytest.fixture
+def team(internet: Internet) -> LaptopTeam:
+    team, router = LaptopTeam(internet), internet.upnp_router()
+    _, *others = (team.add(name, router, maps_port=False) for name in ("ana", "ben", "cho"))
+    team.add_trackers(*others)
+    return team
+
+
+def problem(laptop: Laptop, code: str) -> dict:
+    found = []
+
+    def is_named() -> bool:
+        found[:] = [each for each in laptop.answer("status")["problems"] if each["code"] == code]
+        return bool(found)
+
+    wait_until(is_named, WAIT_SECONDS, f"{laptop.name}'s status says {code}")
+    return found[0]
+
+
+def until_tolerant(laptop: Laptop) -> None:
+    wait_until(
+        lambda: "tolerates 1" in laptop.answer("status")["trackers_health"], WAIT_SECONDS, "all are ready"
+    )
+
+
+def test_one_command_repairs_a_cluster_in_which_no_majority_can_vote(team: LaptopTeam) -> None:
+    ana, ben, cho = team.laptops
+    team.close_lid(ana)
+    team.continue_with_copy(cho)
+    assert "cho" in problem(ben, "tracker-restored")["cause"]
+    assert problem(ben, "tracker-unreachable")["details"][-1].endswith(
+        "this device, with: trimaran tracker restore"
+    )
+
+    ben.answer("tracker", "restore", "--yes")
+    ben.answer("group", "create", "afterwards")
+    assert "cho" not in problem(ben, "two-clusters")["trackers"]
+    assert "ben" in problem(cho, "two-clusters")["cause"]
+
+
+def test_a_frozen_tracker_is_not_counted(team: LaptopTeam) -> None:
+    until_tolerant(team.laptops[0])
+    frozen = team.leader()
+    frozen.send_signal(signal.SIGSTOP)
+    for laptop in team.laptops:
+        if laptop is not frozen:
+            assert frozen.name in problem(laptop, "tracker-unreachable")["cause"]
+            assert "tolerates" not in laptop.answer("status")["trackers_health"]
+    frozen.send_signal(signal.SIGCONT)
+    until_tolerant(frozen)
+
+
+def test_a_conflict_is_named_and_repaired_in_one_step(team: LaptopTeam) -> None:
+    ana, ben, cho = team.laptops
+    until_tolerant(ana)
+    team.close_lid(ben)
+    image = {path: path.read_bytes() for path in (tracker_folder(cho.person.home) / "raft").glob("journal*")}
+    team.leader()
+    ana.answer("group", "create", "lost")
+    ana.answer("stop")
+    cho.answer("stop")
+    for path, content in image.items():  # This leaves no trace, like a rollback of the whole disk.
+        path.write_bytes(content)
+    team.open_lid(ben)
+    cho.answer("start")
+    wait_until(
+        lambda: ben.person.run("group", "create", "kept").returncode == 0, WAIT_SECONDS, "a new leader"
+    )
+    for laptop in (ben, cho, ben):
+        ben.answer("cluster", "move-leader", laptop.tracker_status()["node"])
+
+    for _ in range(2):
+        ana.answer("start")
+        assert problem(ana, "tracker-conflict")["remedy"].endswith("trimaran tracker rejoin")
+        assert ana.tracker_status() is None
+        ana.answer("stop")
+    ana.answer("start")
+    ana.answer("tracker", "rejoin", "--yes")
+    until_tolerant(ben)
+    assert ana.tracker_status()["ready"]
