@@ -96,13 +96,13 @@ class DiskState(StrEnum):
     STALLED = "stalled"  # Writes hang, or are much slower than a majority's. The node counts as failed.
 
 
-class Standing(StrEnum):
+class Lag(StrEnum):
     """Whether a member keeps up with the leader, which judges that and tells all others."""
 
     UNKNOWN = "unknown"  # The reporting node has no leader.
-    CURRENT = "current"
+    NONE = "none"
     BEHIND = "behind"  # It responds, but stores no entries in time, or cannot vote.
-    SILENT = "silent"
+    UNRESPONSIVE = "unresponsive"
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,13 +117,13 @@ class RaftNodeStatus:
     cluster_version: int = 0  # The highest cluster version that the member supports; 0 if unknown.
     disk: DiskState = DiskState.OK  # Also `OK` if unknown.
     disk_full: bool = False  # Only the leader knows this, and only of the other members.
-    standing: Standing = Standing.UNKNOWN
+    lag: Lag = Lag.UNKNOWN
     is_restored: bool = False  # Its data was restored, copied or moved, and it has not caught up since.
 
     @property
     def is_working(self) -> bool:
         """Whether the member can help to commit a write."""
-        keeps_up = self.reachable if self.standing is Standing.UNKNOWN else self.standing is Standing.CURRENT
+        keeps_up = self.reachable if self.lag is Lag.UNKNOWN else self.lag is Lag.NONE
         return keeps_up and not self.is_restored and self.disk is not DiskState.STALLED
 
 

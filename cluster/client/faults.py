@@ -133,16 +133,19 @@ def diagnose_cluster(
 
 
 def _offer_restore(problems: list[Diagnosis], status: ClusterStatus, reader: Reader) -> None:
-    """Name the repair for a cluster in which no majority can vote, with the problem of the missing nodes."""
+    """Name the repair for a cluster in which no majority can vote, with the problem of the nodes that cannot."""
     survivors = [node for node in status.nodes if node.reachable and node.is_voter]
-    missing = next((problem for problem in problems if problem.code == Fault.TRACKER_UNREACHABLE), None)
+    by_code = {problem.code: problem for problem in problems}
+    missing = by_code.get(Fault.TRACKER_UNREACHABLE) or by_code.get(Fault.TRACKER_RESTORED)
     if survivors and missing is not None:
         best = max(survivors, key=lambda node: (node.applied or 0, node.id == reader.node_id))
         command = (
             command_line("tracker restore") if best.is_in_home else command_line("tracker restore", "DIR")
         )
         place = name_trackers([Location.of(best)], reader)
-        missing.details.append(f"Only if a majority can never return, continue from {place}, with: {command}")
+        missing.details.append(
+            f"Only if no majority will ever vote again, continue from {place}, with: {command}"
+        )
 
 
 def _details(code: str, node: NodeStatus, *, can_change: bool) -> list[str]:

@@ -39,6 +39,7 @@ is written last and so marks a complete folder, and `owner.json` marks an embedd
 
 from __future__ import annotations
 
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -47,6 +48,7 @@ from msgspec.structs import replace
 
 from cluster.consensus import NodeInfo
 from cluster.node.errors import ConfigError
+from cluster.raft.disk import FolderDisk
 from cluster.raft.storage.stamp import find_stamps, has_conflict
 from state_machine.commands import ClaimTracker
 from trimaran.hints import command_line
@@ -105,6 +107,11 @@ class DataFolder:
     def has_conflict(self) -> bool:
         """Return whether the node has stopped for good, because its log conflicts with the leader's."""
         return has_conflict(path.name for path in self.raft.glob("*"))
+
+    def mark_as_copied(self) -> None:
+        """Give the Raft folder another origin, so that the node catches up before it votes. Raises OSError."""
+        with suppress(FileNotFoundError):
+            (self.raft / FolderDisk.LOCK).touch()
 
     def can_vote(self) -> bool:
         """Return whether the node had complete data when it last ran."""

@@ -339,13 +339,16 @@ class RaftCore:
 
     def _on_introduction(self, node_id: str, m: messages.Introduction) -> None:
         self.membership.on_introduction(node_id, m)
+        was_restored = node_id in self.state.restored_nodes
         self.catch_up.on_introduction(node_id, m)
         self._heard_at[node_id] = self.runtime.now()
         self._cluster_versions[node_id] = m.cluster_version
         self.wall_clocks.record(node_id, m.wall_ms)
         # The incarnation is a random number per process. `m.has_clone` is the sender's verdict on this node.
         is_new_process = self.processes.record(node_id, m.incarnation, has_clone=m.has_clone)
-        if is_new_process or m.is_restored or self.processes.has_clone(node_id):
+        if was_restored:  # What it has confirmed in that state must not count later.
+            self.reads.on_state_changed()
+        if is_new_process or was_restored or m.is_restored or self.processes.has_clone(node_id):
             self.raft.replication.on_log_end(node_id, m.last_index)
         if m.cluster_version < self.state_machine.cluster_version:
             log.error(

@@ -66,7 +66,7 @@ class RequestVote(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=3)
     term: int
     last_log_index: int
     last_log_term: int
-    is_unanimous: bool = False  # The candidate promises to lead only with the votes of all voters.
+    is_unanimous: bool = False  # The candidate promises to lead only with the votes of all members.
 
 
 class Vote(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=4):

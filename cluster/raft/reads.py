@@ -56,7 +56,7 @@ class ReadBarriers:
         self._round_index = 0  # The commit index when the round began, which becomes its read index.
         self._round_term = 0
         self._round_sent_at = 0.0  # When probes were last sent.
-        # The other voters that have confirmed the current round; None between rounds.
+        # The other members that have confirmed the current round; None between rounds.
         self._responded: set[str] | None = None
         # On a follower:
         self._request: int | None = None  # The number of the outstanding `ReadIndex` request, if any.
@@ -110,12 +110,12 @@ class ReadBarriers:
         self._count_responses()  # A single voter is its own majority.
 
     def _send_probes(self) -> None:
-        """Probe the voters that have not responded in this round."""
+        """Probe the members that have not responded in this round."""
         state = self._state
         self._round_sent_at = now = self._runtime.now()
-        for voter in state.other_voters:
-            if self._responded is not None and voter not in self._responded:
-                state.host.send(voter, Probe(state.term, self._round, now))
+        for node_id in state.others:
+            if self._responded is not None and node_id not in self._responded:
+                state.host.send(node_id, Probe(state.term, self._round, now))
 
     def on_probe(self, node_id: str, m: Probe) -> None:
         """Confirm the sender's leadership. A deposed leader gets round 0, which confirms nothing."""
@@ -134,9 +134,8 @@ class ReadBarriers:
             progress.record_contact(m.sent_at, self._runtime.now())
         if self._responded is None or m.round != self._round or m.term != self._round_term:
             return
-        if node_id in state.other_voters:
-            self._responded.add(node_id)
-            self._count_responses()
+        self._responded.add(node_id)
+        self._count_responses()
 
     def _count_responses(self) -> None:
         """Complete the round if a majority has responded."""

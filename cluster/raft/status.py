@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Container, Mapping
 from dataclasses import replace
 
-from cluster.consensus import ConsensusStatus, NodeInfo, RaftNodeStatus, Role, Standing
+from cluster.consensus import ConsensusStatus, Lag, NodeInfo, RaftNodeStatus, Role
 from cluster.raft.algorithm.raft import Raft
 from cluster.raft.algorithm.syncobj_adapter import CANDIDATE
 from cluster.raft.disk_health import DiskHealth
@@ -33,7 +33,7 @@ def cluster_status(
     nodes = []
     for info in (*configuration.voters, *configuration.learners):
         node = _node_status(raft, info, is_voter=info in configuration.voters)
-        node = replace(node, standing=_standing(info.node_id, lagging))
+        node = replace(node, lag=_lag(info.node_id, lagging))
         if node.reachable and info.node_id not in silent_nodes:
             version = cluster_versions.get(info.node_id, 0)
             nodes.append(
@@ -63,12 +63,12 @@ def cluster_status(
     )
 
 
-def _standing(node_id: str, lagging: Mapping[str, bool] | None) -> Standing:
+def _lag(node_id: str, lagging: Mapping[str, bool] | None) -> Lag:
     if lagging is None:
-        return Standing.UNKNOWN
+        return Lag.UNKNOWN
     if node_id not in lagging:
-        return Standing.CURRENT
-    return Standing.BEHIND if lagging[node_id] else Standing.SILENT
+        return Lag.NONE
+    return Lag.BEHIND if lagging[node_id] else Lag.UNRESPONSIVE
 
 
 def _role(raft: Raft, membership: Membership) -> Role:

@@ -124,7 +124,7 @@ def barrier_failed(status: consensus.ConsensusStatus) -> ProblemError:
 
 def _failure(node: consensus.RaftNodeStatus) -> str:
     node_id = node.info.node_id
-    if not node.reachable or node.standing is consensus.Standing.SILENT:
+    if not node.reachable or node.lag is consensus.Lag.UNRESPONSIVE:
         return f"{node_id} is offline"
     if node.disk is consensus.DiskState.STALLED:
         return f"the disk of {node_id} is stalled"

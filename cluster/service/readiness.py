@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from cluster.api.tracker_health import Unready
-from cluster.consensus import ConsensusStatus, DiskState, RaftNodeStatus, Role, Standing
+from cluster.consensus import ConsensusStatus, DiskState, Lag, RaftNodeStatus, Role
 
 
 def node_fault(status: ConsensusStatus) -> str | None:
@@ -25,4 +25,4 @@ def lag_reason(node: RaftNodeStatus) -> str:
     """Return why a member does not keep up with the leader, or "". All nodes that have a leader agree on this."""
     if node.is_restored:
         return Unready.RESTORED
-    return Unready.CATCHING_UP if node.standing in (Standing.BEHIND, Standing.SILENT) else ""
+    return Unready.CATCHING_UP if node.lag in (Lag.BEHIND, Lag.UNRESPONSIVE) else ""

@@ -39,6 +39,7 @@ spec:
       securityContext:
         runAsNonRoot: true
         fsGroup: 10001
+        # A tracker takes files whose owner was set again for a copy, and then cannot vote until it has caught up.
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
       topologySpreadConstraints:

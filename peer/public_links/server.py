@@ -335,6 +335,7 @@ class PublicLinkServer:
                     start,
                     min(end, start + BLOCK_BYTES),
                 )
+                await self._uploads.before_upload()
                 if read is None or self._links.group_if_servable(link) is None:
                     return False
                 block = read

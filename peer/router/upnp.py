@@ -88,7 +88,7 @@ async def request_mapping(port: int, external_port: int, seconds: int) -> Mappin
         raise
     except TimeoutError as error:
         raise RejectedError("its UPnP response took too long") from error
-    except ValueError as error:
+    except (ValueError, IndexError) as error:  # yarl raises either for a malformed URL.
         raise RejectedError("its UPnP response is not understood") from error
     return Mapping(host, external_port, seconds)
 

@@ -28,13 +28,17 @@ BLOCK_BYTES_MIN: Final = 1 << 10
 BLOCK_SECONDS: Final = 0.1
 
 
+async def _no_check() -> None:
+    pass
+
+
 class Uploads:
     """Sends and tracks all running uploads. `seconds_left` returns the remaining lifetime of a token."""
 
     def __init__(self, *, seconds_left: Callable[[Claims], float]) -> None:
         self.limiter = RateLimiter()  # Shared by all uploads.
         # Awaited before an upload sends anything. `recheck` can abort the upload meanwhile.
-        self.before_upload: Callable[[], Awaitable[None]] | None = None
+        self.before_upload: Callable[[], Awaitable[None]] = _no_check
         self._seconds_left = seconds_left
         self._loop = asyncio.get_running_loop()
         # The token claims and manifest id of each upload.
@@ -70,8 +74,7 @@ class Uploads:
         expiry = self._loop.call_later(self._seconds_left(claims), reset, transport)
         self._active[transport] = claims, swarm.manifest_id
         try:
-            if self.before_upload is not None:
-                await self.before_upload()
+            await self.before_upload()
             await response.prepare(request)
             remaining = memoryview(body)  # Slicing a memoryview does not copy, unlike slicing bytes.
             while remaining:

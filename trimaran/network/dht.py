@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-import random
 import secrets
 import socket
 from collections import Counter
@@ -61,8 +60,8 @@ async def look_up_and_announce(
 ) -> int:
     """Look up an info hash, and announce `port` (unless 0) to the closest nodes. Return how many of those responded.
 
-    The lookup starts at the bootstrap nodes `first_nodes`, and at the nodes that earlier lookups have saved in the
-    directory `memory`.
+    The lookup starts at the bootstrap nodes `first_nodes`. Only if they lead nowhere does it start at the nodes that
+    the previous lookup has saved in the directory `memory`, which a hostile network may have chosen.
     """
     # Other bootstrap nodes may lead to a private DHT, whose lookups must stay there.
     file = memory / f"{hashlib.sha256(msgspec.json.encode([family, first_nodes])).hexdigest()[:16]}.json"
@@ -73,18 +72,17 @@ async def look_up_and_announce(
         with suppress(OSError, UnicodeError):
             resolved = await loop.getaddrinfo(host, node_port, family=family, type=socket.SOCK_DGRAM)
             first += [(str(ip), node_port) for *_, (ip, *_) in resolved]
-    first += random.sample(remembered, len(remembered))  # Each is asked in time, and forgotten if it fails.
     try:
         transport, queries = await loop.create_datagram_endpoint(_Queries, family=family)
     except OSError:  # This device does not support the address family.
         return 0
     with closing(transport):
-        tokens, failed = await _look_up(queries, family, info_hash, first, found)
-        # As in Kademlia, old nodes stay while they respond. If no node responds, this device may be offline.
-        nodes = _spread(node for node in dict.fromkeys([*remembered, *tokens]) if node not in failed)
-        if tokens and nodes[:REMEMBERED_MAX] != remembered:
+        tokens = await _look_up(queries, family, info_hash, first, found)
+        tokens = tokens or await _look_up(queries, family, info_hash, remembered, found)
+        nodes = _spread(tokens)
+        if nodes and nodes[:REMEMBERED_MAX] != remembered:  # If no node responds, this device may be offline.
             await asyncio.to_thread(_save_nodes, file, nodes[:REMEMBERED_MAX])
-        closest = _spread(tokens)[:CLOSEST]
+        closest = nodes[:CLOSEST]
         if not port:
             return len(closest)
         responses = await asyncio.gather(
@@ -128,8 +126,8 @@ def _spread(nodes: Iterable[Address]) -> list[Address]:
 
 async def _look_up(
     queries: _Queries, family: socket.AddressFamily, info_hash: bytes, first: list[Address], found: Found
-) -> tuple[dict[Address, bytes], set[Address]]:
-    """Run an iterative Kademlia `get_peers` lookup. Return the announce tokens, closest first, and the failed nodes."""
+) -> dict[Address, bytes]:
+    """Run an iterative Kademlia `get_peers` lookup. Return the announce tokens, closest first."""
 
     def distance(node_id: bytes) -> int:
         return int.from_bytes(node_id) ^ int.from_bytes(info_hash)
@@ -163,9 +161,7 @@ async def _look_up(
             break
         asked |= unasked
         await asyncio.gather(*map(ask, unasked))
-    return {
-        node: tokens[node] for node in sorted(tokens, key=distances.__getitem__)
-    }, asked - distances.keys()
+    return {node: tokens[node] for node in sorted(tokens, key=distances.__getitem__)}
 
 
 def _may_name(node: Address, named: Address) -> bool:

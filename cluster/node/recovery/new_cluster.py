@@ -28,6 +28,7 @@ from cluster.api.certificates import (
 )
 from cluster.api.snapshot_file import SnapshotDescription
 from cluster.api.tracker_health import Unready
+from cluster.api.types import StatusResponse
 from cluster.client.address_updates import STATUS_SECONDS_MAX
 from cluster.client.client import FoundNode, TrackerClient
 from cluster.consensus import ConsensusStartError, NodeInfo
@@ -46,6 +47,7 @@ from state_machine.limits import TOKEN_LIFETIME_SECONDS_MAX
 from state_machine.recovery import begin_new_cluster, replace_operators_of_nodes
 from state_machine.state.rows import DISCOVERY_SECRET, Operator
 from trimaran.hints import command_line
+from trimaran.network.addresses import is_local_url
 from trimaran.system.durable_files import write_durably
 from trimaran.wall_clock import unix_ms
 
@@ -87,6 +89,8 @@ async def recover(
         book = folder.address_book()
         others = [member for member in old.members if member.node_id != config.node_id]
         urls = [url for member in others for url in (member.http, *book.get(member.key_fingerprint, ()))]
+        if folder.owner.exists():  # Another network must not learn where this laptop is.
+            urls = list(filter(is_local_url, urls))
         write_durably(folder.old_trackers, "\n".join(dict.fromkeys(urls)).encode())
         # The steps are ordered so that the old log survives a crash at any point:
         # 1. Build the new log in `raft.new`.
@@ -216,26 +220,31 @@ def _make_first_operator(config: NodeConfig, authority: ClusterAuthority, state:
 
 
 async def _check_quorum_is_lost(config: NodeConfig, old: SavedState) -> None:
-    """Raise `NodeConflictError` if this node and the reachable nodes together form a majority."""
+    """Raise `NodeConflictError` if this node and the reachable ones have a majority of the votes, or if one of them is ahead."""
     others = [member for member in old.members if member.node_id != config.node_id]
     if not others:
         return
     reachable = await _reachable_nodes(config, old.cluster_id, others)
-    votes = sum(reachable.values()) + config.folder.can_vote()
-    if not reachable or (votes * 2 <= len(old.members) and len(reachable) < len(others)):
-        return  # The quorum is lost, so the recovery may proceed.
-    names = " and ".join(reachable)
-    raise NodeConflictError(
-        f"the cluster has not lost its majority: {names} can be reached",
-        hint=f"If this node's folder is damaged, use `{command_line('cluster remove', config.node_id)}` and invite a new node. "
-        f"If not, start it: {command_line('tracker run', data_dir=config.data_dir)}",
-    )
+    votes = sum(status.reason != Unready.RESTORED for status in reachable.values()) + config.folder.can_vote()
+    if reachable and votes * 2 > len(old.members):
+        raise NodeConflictError(
+            f"the cluster has not lost its majority: {' and '.join(reachable)} can be reached",
+            hint=f"If this node's log is damaged, run `{command_line('tracker rejoin', config.data_dir)}`. "
+            "If it has changes that the others have lost, stop them first. "
+            f"Otherwise start it: {command_line('tracker run', data_dir=config.data_dir)}",
+        )
+    for node_id, status in reachable.items():
+        if any(view.id == node_id and view.committed > old.last_index for view in status.nodes):
+            raise NodeConflictError(
+                f"{node_id} has later changes than this node",
+                hint=f"Nothing was changed. Restore from {node_id} instead, or stop it to discard those changes.",
+            )
 
 
 async def _reachable_nodes(
     config: NodeConfig, cluster_id: str, others: Sequence[NodeInfo]
-) -> dict[str, bool]:
-    """Return the nodes in `others` that respond as members of this cluster, by id, and whether each can vote."""
+) -> dict[str, StatusResponse]:
+    """Return the status of each node in `others` that responds as a member of this cluster, by id."""
     book, hints = config.folder.address_book(), config.folder.hints()
     async with TrackerClient([node.http for node in others], ca=config.folder.ca) as client:
         searches = [
@@ -249,7 +258,7 @@ async def _reachable_nodes(
         ]
         results = await asyncio.gather(*searches, return_exceptions=True)
     return {
-        node.node_id: result.status.reason != Unready.RESTORED
+        node.node_id: result.status
         for node, result in zip(others, results, strict=True)
         if isinstance(result, FoundNode)
     }

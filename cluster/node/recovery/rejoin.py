@@ -5,8 +5,8 @@ The node keeps its id and keys. It starts as a restored node, and so counts for 
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from contextlib import closing
+from collections.abc import Callable, Sequence
+from contextlib import closing, suppress
 from itertools import chain
 from pathlib import Path
 
@@ -23,7 +23,10 @@ from cluster.node.data_folder import ClusterIdentity, DataFolder
 from cluster.node.errors import NodeConflictError
 from cluster.node.process import lock_folder
 from cluster.raft.disk import FolderDisk
+from cluster.raft.recovery.stopped_folder import read_folder
+from cluster.raft.storage.journal_format import Identity
 from cluster.raft.storage.stamp import EMPTIED, Stamp, write_stamp
+from state_machine.machine import StateMachine
 from trimaran.hints import command_line
 from trimaran.system.durable_files import sync_folder, write_durably
 from trimaran.wall_clock import unix_ms
@@ -34,12 +37,22 @@ async def rejoin(config: NodeConfig, confirm: Callable[[], None]) -> Path:
     folder = config.folder
     with lock_folder(folder):
         identity = ClusterIdentity.load(folder)
-        await _working_cluster(config, identity)
+        known = _known_members(config, identity)
+        await _working_cluster(config, identity, known)
         confirm()
-        status = await _working_cluster(config, identity)  # The confirmation may have taken long.
+        status = await _working_cluster(config, identity, known)  # The confirmation may have taken long.
         members = [NodeInfo(node.id, node.raft, node.address, node.key_fingerprint) for node in status.nodes]
         write_durably(folder.cluster, replace(identity, members=members).encode())
         return _empty_log(folder)
+
+
+def _known_members(config: NodeConfig, identity: ClusterIdentity) -> Sequence[NodeInfo]:
+    """Return the members according to as much of the old log as can be read."""
+    with suppress(OSError, ValueError):
+        log = read_folder(config.folder.raft, Identity(config.node_id, identity.cluster_id), StateMachine())
+        if log.members:
+            return log.members
+    return identity.members
 
 
 def _empty_log(folder: DataFolder) -> Path:
@@ -56,13 +69,18 @@ def _empty_log(folder: DataFolder) -> Path:
     return old_log
 
 
-async def _working_cluster(config: NodeConfig, identity: ClusterIdentity) -> StatusResponse:
-    """Return the status of a node that has a quorum without this one. Raises `NodeConflictError`."""
+async def _working_cluster(
+    config: NodeConfig, identity: ClusterIdentity, members: Sequence[NodeInfo]
+) -> StatusResponse:
+    """Return the status of one of `members` that has a quorum without this node. Raises `NodeConflictError`."""
     folder = config.folder
     known = chain(folder.member_urls(), *folder.address_book().values(), folder.hints())
-    urls = list(dict.fromkeys([*known, *(member.http for member in identity.members)]))
+    urls = list(dict.fromkeys([*known, *(member.http for member in members)]))
     try:
         async with TrackerClient(urls, ca=folder.ca) as client:
+            await client.pin(
+                [member.key_fingerprint for member in members]
+            )  # A removed node has the CA's key too.
             status = await client.with_timeout(STATUS_SECONDS_MAX).send(Status(linearizable=True))
     except TrackerError as error:
         raise NodeConflictError(

@@ -8,7 +8,8 @@ A node with a full disk cannot persist a vote, and so neither votes nor stands. 
 but does not stand.
 
 A restored node (see `CatchUp`) takes part only in a *unanimous* election, in which the candidate needs the votes of
-all voters. The winner then has every committed entry that any of them still has.
+all members. The winner then has every committed entry that any of them still has. That includes the learners, whose
+promotion the restored node may have forgotten.
 
 A node that is still syncing its term or vote neither stands nor grants a pre-vote. Otherwise, with disks that are
 slower than the election timeout, each election would be replaced by the next before its votes were durable.
@@ -74,13 +75,13 @@ class Elections:
             return
         self._pre_vote_round += 1
         self._pre_votes = {}
-        if not state.other_voters:
-            self._start_election(is_unanimous=True)
+        if not (state.others if state.is_restored else state.other_voters):
+            self._start_election(is_unanimous=False)
             return
         if state.settings.has_home_timers:
             self._deadline = now + self._runtime.random.uniform(*_PRE_VOTE_RETRY_SECONDS)
         message = RequestPreVote(state.term + 1, state.last_index, state.last_term, self._pre_vote_round)
-        for node_id in state.other_voters:
+        for node_id in state.others:
             state.host.send(node_id, message)
 
     def on_request_pre_vote(self, node_id: str, m: RequestPreVote) -> None:
@@ -112,14 +113,14 @@ class Elections:
             or m.round != self._pre_vote_round
             or state.is_leader
             or node_id in self._pre_votes
-            or node_id not in state.other_voters
+            or node_id not in state.others
         ):
             return
-        self._pre_votes[node_id] = m.granted
+        self._pre_votes[node_id] = m.granted and node_id in state.other_voters
         # Both counts include this node, which was a voter when it began the round.
         granted, voters = sum(self._pre_votes.values()) + 1, len(state.other_voters) + 1
         has_majority = granted > voters / 2 and not state.is_restored
-        if has_majority or self._pre_votes.keys() >= set(state.other_voters):
+        if has_majority or self._pre_votes.keys() >= set(state.others):
             self._pre_vote_round += 1  # End the round, so that a later grant cannot start another election.
             self.reset_timer()
             self._start_election(is_unanimous=not has_majority)
@@ -150,7 +151,7 @@ class Elections:
                 self._count_vote(state.node_id)
             except DiskFullError:
                 state.set_disk_full(True)
-            for node_id in state.other_voters:
+            for node_id in self._electorate:
                 state.host.send(node_id, message)
 
         state.when_durable(ask_for_votes)
@@ -173,8 +174,12 @@ class Elections:
             self.reset_timer()
             state.when_durable(lambda: state.host.send(node_id, Vote(m.term)))
 
+    @property
+    def _electorate(self) -> tuple[str, ...]:
+        return self._state.others if self._is_unanimous else self._state.other_voters
+
     def on_vote(self, node_id: str, m: Vote) -> None:
-        if m.term == self._state.term and node_id in self._state.other_voters:
+        if m.term == self._state.term and node_id in self._electorate:
             self._count_vote(node_id)
 
     def _count_vote(self, voter_id: str) -> None:
@@ -182,8 +187,10 @@ class Elections:
             return
         self._votes.add(voter_id)
         state = self._state
-        if self._is_unanimous and not self._votes >= {state.node_id, *state.other_voters}:
+        if self._is_unanimous and not self._votes >= {state.node_id, *state.others}:
             return
         # True for the winning vote. This node is then already the leader, and has appended its no-op entry.
-        if any(map(state.count_vote, sorted(self._votes) if self._is_unanimous else [voter_id])):
+        if any(
+            map(state.count_vote, (state.node_id, *state.other_voters) if self._is_unanimous else [voter_id])
+        ):
             self._replication.start_leading()

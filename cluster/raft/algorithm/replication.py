@@ -69,10 +69,11 @@ class Replication:
                 progress.awaited_index, progress.awaited_since = state.commit_index, now
         state.lagging = {}
         for node_id in state.others:
-            if before and node_id in before and state.progress[node_id].has_not_responded:
-                state.lagging[node_id] = before[node_id]  # An election says nothing about this node.
-            elif not state.keeps_up(node_id):
-                state.lagging[node_id] = state.is_reachable(node_id)
+            progress, was_lagging = state.progress[node_id], before is not None and node_id in before
+            # A new leader gives each node time to respond, but that is no evidence that it has recovered.
+            if (was_lagging and not progress.match_index) or not state.keeps_up(node_id):
+                is_unheard = was_lagging and progress.has_not_responded
+                state.lagging[node_id] = state.is_reachable(node_id) and not is_unheard
         return state.lagging != before
 
     def quorum_contact_at(self) -> float:
@@ -239,6 +240,7 @@ class Replication:
         progress.next_index = min(last_index, progress.match_index) + 1
         progress.match_index = 0
         progress.clear_in_flight()
+        self._send(node_id, heartbeat=True)
 
     def _sync_and_count(self) -> None:
         """Sync the leader's log, and count it towards the majority once it is durable. Followers do not wait."""

@@ -118,14 +118,14 @@ class RaftState(SyncObjAdapter):
     def reached_by_quorum[T: float](self, own: T, of_other: Callable[[str], T]) -> T:
         """Return the highest value that a majority of the voters has reached. `own` is this node's value.
 
-        A restored node counts only if all voters have reached the value.
+        A restored node counts only if all members, including the learners, have reached the value.
         """
         values = {node_id: of_other(node_id) for node_id in self.other_voters}
         if self.is_voter:
             values[self.node_id] = own
         majority = len(values) // 2 + 1
         intact = sorted(value for node_id, value in values.items() if node_id not in self.restored_nodes)
-        return intact[-majority] if len(intact) >= majority else min(values.values(), default=own)
+        return intact[-majority] if len(intact) >= majority else min([own, *map(of_other, self.others)])
 
     def match_index(self, node_id: str) -> int:
         """Return the index up to which a follower's durable log matches the leader's; 0 if unknown."""
@@ -141,7 +141,7 @@ class RaftState(SyncObjAdapter):
 
     def keeps_up(self, node_id: str) -> bool:
         """Whether a node responds to this leader, stores its entries in time, and could elect the next leader."""
-        if not self.is_reachable(node_id) or node_id in self.restored_nodes:
+        if not self.is_reachable(node_id) or node_id in self.restored_nodes or node_id in self.stalled_nodes:
             return False
         progress = self.progress[node_id]
         is_late = self.runtime.now() - progress.awaited_since > _LAG_SECONDS_MAX
@@ -190,7 +190,10 @@ class RaftState(SyncObjAdapter):
             return
         if self.is_leader and self.other_voters:
             # Let the most up-to-date follower take over without waiting for its election timeout.
-            successor = max(self.other_voters, key=lambda node_id: (self.match_index(node_id), node_id))
+            successor = max(
+                self.other_voters,
+                key=lambda node_id: (self.keeps_up(node_id), self.match_index(node_id), node_id),
+            )
             self.host.send(successor, TimeoutNow(self.term))
         self.step_down()
 

@@ -90,7 +90,8 @@ class MembershipChanges:
         elif rejection is None and found is not None and found in current.voters:
             remaining = [voter.node_id for voter in current.voters if voter.node_id != node_id]
             reachable = sum(
-                voter == self._state.node_id or self._state.keeps_up(voter) for voter in remaining
+                not self._state.is_restored if voter == self._state.node_id else self._state.keeps_up(voter)
+                for voter in remaining
             )
             if reachable <= len(remaining) / 2:
                 rejection = f"Removing {node_id} would leave no majority of reachable nodes."

@@ -88,11 +88,7 @@ class LeadershipTransfer:
 
     def _best_successor(self) -> str | None:
         state = self._state
-        candidates = [
-            voter
-            for voter in state.other_voters
-            if state.keeps_up(voter) and voter not in state.stalled_nodes
-        ]
+        candidates = [voter for voter in state.other_voters if state.keeps_up(voter)]
         return max(candidates, key=lambda voter: (state.match_index(voter), voter), default=None)
 
     def advance(self) -> None:

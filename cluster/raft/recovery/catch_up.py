@@ -3,7 +3,7 @@
 Such a *restored* node may have forgotten entries that it has acknowledged, and terms in which it has voted. It
 recovers in three steps:
 
-1. It announces a new generation, and that it is restored. The others then count it only where all voters agree, for
+1. It announces a new generation, and that it is restored. The others then count it only where all members agree, for
    votes (`Elections`) as well as for commits and reads (`RaftState.reached_by_quorum`).
 2. The leader commits the generation, and then grants it a read index. The other nodes have thus confirmed that no
    forgotten vote has deposed the leader, and they ignore all earlier generations from now on.

@@ -24,7 +24,7 @@ CONFLICT: Final = "conflict"  # It has committed entries that the leader lacks.
 
 CONFLICT_MESSAGE: Final = (
     "This node's log conflicts with the log of the leader, so it stays stopped. It has changes that the other nodes "
-    "have lost, as after a rollback of a disk. To keep the changes, start a new cluster from this node with "
+    "have lost, as after a rollback of a disk. To keep the changes, stop the other nodes, and run "
     f"`{command_line('tracker restore', 'DIR')}`. To discard them, run: {command_line('tracker rejoin', 'DIR')}"
 )
 _NAME: Final = re.compile(r"stamp-([0-9]+)-(\w+)")

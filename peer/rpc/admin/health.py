@@ -208,7 +208,7 @@ def _with_local_cause(problem: Diagnosis, device: _Device, urls: Sequence[str]) 
     """Replace or extend a problem with what this device knows about itself."""
     if problem.code == Fault.TRACKER_STOPPED and device.has_conflict:
         own = [Location(device.reader.node_id or "", is_in_home=True)]
-        keep = f"To keep the changes instead, start a new cluster from it: {command_line('tracker restore')}"
+        keep = f"To keep the changes instead, stop the other trackers, and run: {command_line('tracker restore')}"
         return describe_fault(
             Fault.TRACKER_CONFLICT, own, device.reader, stops_sync=problem.stops_sync, details=[keep]
         )

@@ -1,4 +1,4 @@
-"""A node whose data was restored, copied or moved counts only where all voters agree, until it has caught up."""
+"""A node whose data was restored, copied or moved counts only where all members agree, until it has caught up."""
 
 import os
 import shutil
@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from lone_node import LoneNode, entry, info
 
-from cluster.consensus import ConsensusStartError, Standing
+from cluster.consensus import ConsensusStartError, Lag
 from cluster.raft.disk import FolderDisk
 from cluster.raft.entries import Configuration, encode_configuration
 from cluster.raft.messages import (
@@ -136,6 +136,37 @@ def test_the_leader_commits_with_a_restored_node_only_if_all_agree() -> None:
     assert node.core.membership.current.generation_of(info(2)) == 7
 
 
+def test_an_acknowledgement_from_before_the_catch_up_never_counts() -> None:
+    node = LoneNode(5)
+    node.lead()
+    introduce(node, "n2", is_restored=True, last_index=2)
+    for node_id in ("n2", "n3"):
+        node.acknowledge(node_id, 2)
+    introduce(node, "n2", last_index=2)  # It has caught up with a later leader.
+    node.core.raft.replication.append(b"\x01")
+    node.advance()
+    assert node.core.state.commit_index == 1
+
+
+def test_unanimity_includes_a_learner_whose_promotion_may_be_forgotten() -> None:
+    node = LoneNode(2)
+    node.append([(encode_configuration(Configuration((info(1), info(2)), (info(3),))), 2, 1)], commit=2)
+    introduce(node, "n2", is_restored=True)
+    node.advance(1.3)
+    for member, grant in (("n2", {"granted": False, "if_unanimous": True}), ("n3", {"granted": True})):
+        assert not node.of(RequestVote)
+        node.receive(member, PreVote(1, node.of(RequestPreVote)[-1].round, **grant))
+        node.advance(0.05)
+    for member in ("n2", "n3"):
+        assert not node.core.state.is_leader
+        node.receive(member, Vote(2))
+    node.advance()
+    for member in ("n2", "n3"):
+        assert node.core.state.commit_index == 2
+        node.acknowledge(member, 3)
+    assert node.core.state.commit_index == 3
+
+
 def test_an_old_copy_is_ignored_and_learns_that_it_is_one() -> None:
     node = LoneNode()
     node.append([(encode_configuration(THREE.with_generation(info(2), 7)), 2, 1)], sender="n3", commit=2)
@@ -177,5 +208,5 @@ def test_the_leader_tells_all_who_does_not_keep_up() -> None:
         "n2", AppendEntries(1, 1, 1, 0, [], 5.0, 0.0, lagging=node.of(AppendEntries)[-1].lagging)
     )
     for status in (node.core.status(), follower.core.status()):
-        assert [member.standing for member in status.nodes[3:]] == [Standing.BEHIND, Standing.SILENT]
+        assert [member.lag for member in status.nodes[3:]] == [Lag.BEHIND, Lag.UNRESPONSIVE]
         assert [member.is_working for member in status.nodes] == [True, True, True, False, False]

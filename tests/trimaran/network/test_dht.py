@@ -14,7 +14,7 @@ import pytest
 
 from testkit.network.dht_stand_ins import BootstrapServer, Crawler, Node
 from trimaran.bencoding import bdecode, bencode
-from trimaran.network.dht import CLOSEST, REMEMBERED_MAX, look_up_and_announce
+from trimaran.network.dht import CLOSEST, look_up_and_announce
 
 INFO_HASH = bytes(range(20))
 PORT = 7400
@@ -100,14 +100,12 @@ async def test_a_remembered_node_that_fails_is_forgotten(network: Network) -> No
     assert leaves.queries == 2
 
 
-async def test_the_number_of_remembered_nodes_is_limited(network: Network) -> None:
-    nodes = await network.add_nodes(REMEMBERED_MAX + 4)
-    server = await network.add(BootstrapServer())
-    for node in nodes:
-        node.contacts, server.contacts = [], [node]
-        await network.look_up(server)
-    await network.look_up_while_offline(server, nodes)
-    assert sum(node.queries for node in nodes) == REMEMBERED_MAX
+async def test_remembered_nodes_cannot_take_over_a_lookup_that_works(network: Network) -> None:
+    crawlers = [await network.add(Crawler(), f"127.1.{number}.1") for number in range(CLOSEST)]
+    server = await network.add(BootstrapServer(crawlers))
+    await network.look_up(server)
+    server.contacts = nodes = await network.add_nodes(12)
+    assert await network.look_up(server, PORT) == sum(bool(node.peers) for node in nodes) == CLOSEST
 
 
 async def test_a_private_dht_does_not_use_the_nodes_of_another(network: Network) -> None:

@@ -163,4 +163,10 @@ def _escaped(text: str) -> str:
 
     systemd expands `$` only in a command's arguments, and neither in its program nor in `Environment=`.
     """
-    return text.replace("\\", "\\\\").replace('"', '\\"').replace("%", "%%").replace("\n", "\\n")
+    return (
+        text.replace("\\", "\\\\")
+        .replace('"', '\\"')
+        .replace("%", "%%")
+        .replace("\n", "\\n")
+        .replace("\r", "\\r")
+    )
