@@ -12,6 +12,7 @@ from contextlib import suppress
 
 from cluster.api import types as t
 from cluster.api.invite_links import ca_pin_from_pem
+from cluster.api.tracker_health import Unready
 from cluster.client.address_updates import STATUS_SECONDS_MAX
 from cluster.client.client import FoundNode, TrackerClient
 from cluster.client.errors import Unavailable, UnknownOutcome
@@ -84,7 +85,7 @@ async def _find_nodes(client: TrackerClient, cluster: t.StatusResponse) -> dict[
         if node.id in failures and not (found and node.addresses and node.reachable):
             reason = "it is offline" if node.addresses else f"{node.address}: {failures[node.id]}"
             raise Unavailable(f"{node.id} does not answer: {reason}")
-        if node.reason:
+        if node.reason not in ("", Unready.FORMER_CA):  # A rotation repairs that.
             raise Unavailable(f"{node.id} is not ready: {node.reason}")
     return dict(sorted(found.items()))
 

@@ -27,7 +27,8 @@ SPACE_WARNING_PERCENT: Final = 40
 REPLACEMENT: Final = (
     f"`{command_line('cluster remove', 'NODE')}`, then `{command_line('invite create', tracker=True)}`"
 )
-_KEEP_ONE: Final = "agree with the team which cluster to keep, and stop the trackers of the other"
+# Devices continue with the restored cluster once they reach it, and then reject the old one.
+_KEEP_ONE: Final = "stop the old cluster's trackers, and repeat in the restored one what was done only there"
 
 
 class Reader(NamedTuple):
@@ -81,7 +82,10 @@ _WORDINGS: Final[dict[str, _Wording]] = {
         "has stopped, because it has changes that the other trackers have lost",
         f"discard those changes: {command_line('tracker rejoin')}",
     ),
-    Fault.TWO_CLUSTERS: _Wording("went on as another cluster after a restore, so there are two", _KEEP_ONE),
+    Fault.TWO_CLUSTERS: _Wording(
+        "went on as a restored cluster, which devices join once they reach it, so there are two clusters",
+        _KEEP_ONE,
+    ),
     Fault.TRACKER_DISK_SLOW: _Wording("may time out on a slow disk", "check that disk", is_working=True),
     Fault.TRACKER_NOT_READY: _Wording("cannot serve at the moment", "read the tracker's log if this lasts"),
 }
@@ -174,7 +178,9 @@ def describe_fault(
     return Diagnosis(
         code=code,
         cause=as_cause(f"{name_trackers(locations, reader)} {fault.predicate}", stops_sync=stops_sync),
-        remedy=as_request(action, locations, reader),
+        remedy=f"{action.capitalize()}."
+        if code == Fault.TWO_CLUSTERS
+        else as_request(action, locations, reader),
         stops_sync=stops_sync,
         trackers=[location.id for location in locations],
         details=list(details),

@@ -121,7 +121,7 @@ async def _run(config: NodeConfig, ready: Callable[[RunningNode], None], *, stop
             notify_service_manager("STOPPING=1")
             _log.info("stopping: %s", failure or "shutdown requested")
     if failure:
-        raise NodeError(failure)
+        raise (StorageError if config.folder.has_conflict() else NodeError)(failure)
 
 
 @asynccontextmanager

@@ -19,6 +19,10 @@ class Links:
         """Return the keys of the nodes that a node is connected to, as far as the nodes connected to this one say."""
         return set()
 
+    def fault_of(self, node: NodeInfo) -> str:
+        """Return why another node says that it is not ready although it keeps up with the leader, or ""."""
+        return ""
+
     async def take_raft_connection(self, opened: socket.socket, address: str, turn: AsyncCallback) -> bool:
         """Take over a new connection to the API port if it is meant for Raft, or close a silent one. Return whether so.
 

@@ -170,7 +170,17 @@ async def test_the_provider_is_named_only_if_the_router_reports_no_public_addres
 
 
 @pytest.mark.parametrize(
-    "attack", ["nested", "endless", "other host", "redirect", "long namespace", "entity", "entity in UTF-16"]
+    "attack",
+    [
+        "nested",
+        "endless",
+        "other host",
+        "redirect",
+        "long namespace",
+        "entity",
+        "entity in UTF-16",
+        "bad URL",
+    ],
 )
 async def test_a_hostile_upnp_gateway_causes_only_an_error(attack: str, connect: Connect) -> None:
     hosts, sent_bytes = [], 0
@@ -187,6 +197,7 @@ async def test_a_hostile_upnp_gateway_causes_only_an_error(attack: str, connect:
                 "other host": description([service(other_host)]),
                 "long namespace": description([f'<x xmlns="{"x" * 100_000}">{tags}</x>']),
                 "entity": entity,
+                "bad URL": "<root><URLBase>//[]..[@</URLBase></root>",
                 "entity in UTF-16": entity.encode("utf-16-le").decode(),
             }
             if attack in documents:

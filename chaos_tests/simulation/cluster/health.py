@@ -16,8 +16,10 @@ class HealthCheck:
         self._acknowledged = 0  # The number of acknowledged writes at the previous check.
         # Since when each node has been ready without any write being acknowledged, by node id.
         self._ready_since: dict[str, float] = {}
-        # For each node that some status calls ready: a committed index that it has yet to store, and since when.
+        # For each node that some status calls ready: a committed index that it has yet to store, and for how many
+        # seconds it has been called ready without that entry.
         self._awaited: dict[str, tuple[int, float]] = {}
+        self._checked_at = 0.0
 
     def check(self) -> None:
         """Report a violation if a majority has been ready for `READY_SECONDS`, and no write has succeeded.
@@ -45,16 +47,17 @@ class HealthCheck:
     def _check_each_node(self) -> None:
         world, awaited = self._world, {}
         committed = max(world.entries, default=0)
+        elapsed, self._checked_at = world.clock.now - self._checked_at, world.clock.now
         if not (called_ready := _called_ready(world)):
-            return  # An election in between is no excuse.
+            return  # The count continues after the election.
         for node_id in sorted(called_ready & world.processes.keys()):
             process = world.processes[node_id]
-            index, since = self._awaited.get(node_id, (committed, world.clock.now))
+            index, seconds = self._awaited.get(node_id, (committed, 0.0))
             if process.awake and not process.has_lost_history and process.durable_index >= index:
                 continue
-            if world.clock.now - since >= READY_SECONDS:
+            if seconds >= READY_SECONDS:
                 world.violation("a ready node does not help to commit", f"{node_id} lacks entry {index}")
-            awaited[node_id] = index, since
+            awaited[node_id] = index, seconds + elapsed
         self._awaited = awaited
 
 

@@ -39,7 +39,7 @@ class NodeView(FrozenStruct):
     user: str = ""
     device: str = ""
     is_disk_full: bool = False  # Only the leader knows this. It is withheld from callers outside the team.
-    reason: str = ""  # Why it does not keep up with the leader. Empty if it does, or if that is unknown.
+    reason: str = ""  # Why it is not ready, as far as the responding node knows.
 
     @property
     def is_in_home(self) -> bool:

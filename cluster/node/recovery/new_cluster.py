@@ -225,7 +225,9 @@ async def _check_quorum_is_lost(config: NodeConfig, old: SavedState) -> None:
     if not others:
         return
     reachable = await _reachable_nodes(config, old.cluster_id, others)
-    votes = sum(status.reason != Unready.RESTORED for status in reachable.values()) + config.folder.can_vote()
+    votes = sum(status.reason != Unready.RESTORED for status in reachable.values()) + (
+        config.folder.can_vote() and not old.damage
+    )
     if reachable and votes * 2 > len(old.members):
         raise NodeConflictError(
             f"the cluster has not lost its majority: {' and '.join(reachable)} can be reached",

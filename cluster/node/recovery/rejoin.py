@@ -13,7 +13,7 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from cluster.api.certificates import key_fingerprint, load_certificate
-from cluster.api.types import Status, StatusResponse
+from cluster.api.types import StatusResponse
 from cluster.client.address_updates import STATUS_SECONDS_MAX
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
@@ -72,22 +72,21 @@ def _empty_log(folder: DataFolder) -> Path:
 async def _working_cluster(
     config: NodeConfig, identity: ClusterIdentity, members: Sequence[NodeInfo]
 ) -> StatusResponse:
-    """Return the status of one of `members` that has a quorum without this node. Raises `NodeConflictError`."""
+    """Return the status of one of `members` if the cluster can do without this node's log. Raises `NodeConflictError`."""
     folder = config.folder
     known = chain(folder.member_urls(), *folder.address_book().values(), folder.hints())
     urls = list(dict.fromkeys([*known, *(member.http for member in members)]))
+    advice = (
+        "Nothing was changed. Start the other nodes, and try again. If some are permanently lost, run "
+        f"`{command_line('tracker restore', 'DIR')}` on the one with the latest log."
+    )
     try:
         async with TrackerClient(urls, ca=folder.ca) as client:
-            await client.pin(
-                [member.key_fingerprint for member in members]
-            )  # A removed node has the CA's key too.
-            status = await client.with_timeout(STATUS_SECONDS_MAX).send(Status(linearizable=True))
+            # A removed node has the CA's key too.
+            await client.pin([member.key_fingerprint for member in members])
+            status = await client.with_timeout(STATUS_SECONDS_MAX).status()
     except TrackerError as error:
-        raise NodeConflictError(
-            f"the other nodes have no majority without this one: {error.message}",
-            hint="Nothing was changed. Start the other nodes, and try again. If they are permanently lost, run: "
-            f"{command_line('tracker restore', config.data_dir)}",
-        ) from error
+        raise NodeConflictError(f"no other node responds: {error.message}", hint=advice) from error
     own_key = key_fingerprint(load_certificate(folder.certificate).public_key())
     if status.cluster_id != identity.cluster_id or own_key not in {
         node.key_fingerprint for node in status.nodes
@@ -95,5 +94,11 @@ async def _working_cluster(
         raise NodeConflictError(
             f"this node is not a member of the cluster of {status.node}",
             hint=f"Nothing was changed. Empty its data folder, and invite it as a new node: {command_line('invite create', tracker=True)}",
+        )
+    # Without a majority, the nodes can still elect a leader unanimously.
+    missing = [node.id for node in status.nodes if not node.reachable and node.id != config.node_id]
+    if missing and not status.quorum:
+        raise NodeConflictError(
+            f"the other nodes have no majority without {' and '.join(missing)}", hint=advice
         )
     return status

@@ -13,6 +13,7 @@ from cluster.consensus import ConsensusStartError, ReplicatedStateMachine
 from cluster.raft.entries import Configuration, decode_snapshot_configuration, encode_configuration
 from cluster.raft.runtime import Runtime
 from cluster.raft.settings import RaftSettings
+from cluster.raft.storage.checked_block import RECOVERY_HINT
 from cluster.raft.storage.journal import Journal
 from cluster.raft.storage.journal_format import Identity
 from cluster.raft.storage.snapshot_format import SnapshotDamagedError, SnapshotMeta
@@ -72,8 +73,7 @@ def recover(
     if journal.first_index > 1:
         raise ConsensusStartError(
             f"The log starts at entry {journal.first_index}, but the snapshot of the entries before it is missing. "
-            "Restore the data folder from a backup taken while the node was stopped, or remove the node from the cluster, "
-            "empty its data folder and add it again as a new node."
+            f"{RECOVERY_HINT}"
         )
     return RecoveredNode(
         stamp, journal, snapshots, snapshot_index=0, configuration=Configuration(settings.founders)
@@ -95,8 +95,7 @@ def _fit_to_snapshot(journal: Journal, meta: SnapshotMeta) -> None:
     elif journal.first_index > meta.index:
         raise ConsensusStartError(
             f"The entries between the latest snapshot (up to {meta.index}) and the log (from {journal.first_index}) are missing. "
-            "Restore the data folder from a backup taken while the node was stopped, or remove the node from the cluster, "
-            "empty its data folder and add it again as a new node."
+            f"{RECOVERY_HINT}"
         )
 
 

@@ -12,15 +12,16 @@ import struct
 from zlib import crc32
 
 from cluster.consensus import ConsensusStartError
+from trimaran.hints import command_line
 
 _PREFIX = struct.Struct("<8sHII")
 PREFIX_BYTES = _PREFIX.size
 BODY_BYTES_MAX = 8 * 1024 * 1024  # A configuration with many nodes takes a few hundred kilobytes.
 
 RECOVERY_HINT = (
-    "The node must not start, because it may have lost data that it acknowledged. Restore its "
-    "data folder from a backup taken after its last run, or remove the "
-    "node from the cluster, empty its data folder and add it again as a new node. The other nodes have the data."
+    "The node must not start, because it may have lost data that it acknowledged. To get the data from the other "
+    f"nodes, run `{command_line('tracker rejoin', 'DIR')}`. If its disk is failing, remove the node from the cluster, "
+    "and add it again as a new node."
 )
 
 

@@ -54,6 +54,30 @@ def test_one_command_repairs_a_cluster_in_which_no_majority_can_vote(team: Lapto
     assert problem(cho, "two-clusters")
 
 
+def test_devices_continue_with_a_restored_cluster_and_say_so(team: LaptopTeam) -> None:
+    ana, ben, cho = team.laptops
+    for laptop in (ana, cho):
+        laptop.answer("stop")
+    ben.answer("tracker", "restore", "--yes")
+    for laptop in (ana, cho):
+        laptop.answer("start")
+    team.check_sync(ana, ben, cho)
+    for laptop in team.laptops:
+        assert problem(laptop, "two-clusters")["remedy"].startswith("Stop the old")
+
+
+def test_a_backup_from_before_a_rotation_is_not_ready(team: LaptopTeam) -> None:
+    ana, ben, _ = team.laptops
+    team.continue_with_copy(ben)
+    until_tolerant(ana)
+    ana.answer("cluster", "rotate-ca", "--yes")
+    team.go_back(ben, to_original=False)
+    assert "ben" in problem(ana, "tracker-former-ca")["cause"]
+    assert "tolerates" not in ana.answer("status")["trackers_health"]
+    ana.answer("cluster", "rotate-ca", "--yes")
+    until_tolerant(ana)
+
+
 def test_a_frozen_tracker_is_not_counted(team: LaptopTeam) -> None:
     until_tolerant(team.laptops[0])
     frozen = team.leader()

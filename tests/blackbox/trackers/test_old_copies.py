@@ -84,11 +84,14 @@ def test_node_with_a_conflicting_log_stays_stopped_until_it_rejoins(nodes: Nodes
         move_leader(node_id, nodes.options | {"TRIMARAN_OPERATOR": str(nodes.data)})
     nodes.person("day")
     folder = str(nodes.folder("n3"))
-    for exit_code in (1, 8):
+    for _ in range(2):
         stopped = nodes.run("tracker", "run", "--data-dir", folder)
-        assert stopped.code == exit_code and "trimaran tracker rejoin" in stopped.err, stopped
+        assert stopped.code == 8 and "trimaran tracker rejoin" in stopped.err, stopped
 
+    assert "conflicts with the log" in nodes.run("tracker", "doctor", folder).out
+    assert "--yes" in nodes.run("tracker", "rejoin", folder).err
     nodes.stop("n2")
+    wait_for(lambda: not nodes.status("n1")["quorum"], "n1 to lose its quorum")
     assert "no majority" in nodes.run("tracker", "rejoin", folder, "--yes").err
     nodes.start("n2")
     nodes.wait_for_quorum("n1", "n2")
@@ -97,6 +100,21 @@ def test_node_with_a_conflicting_log_stays_stopped_until_it_rejoins(nodes: Nodes
     wait_for(lambda: nodes.status("n1")["tolerates_one_failure"], "n3 to catch up")
     nodes.kill("n1")
     wait_for(lambda: nodes.can_sign_in("day", "n3"), "n3 to serve the state of the others")
+
+
+@pytest.mark.long
+def test_one_of_two_nodes_rejoins_with_a_damaged_log(nodes: Nodes) -> None:
+    nodes.ok("cluster", "remove", "n3", "--yes", TRIMARAN_OPERATOR=str(nodes.data))
+    nodes.person("ana")
+    nodes.stop("n2")
+    with next((nodes.folder("n2") / "raft").glob("journal-*")).open("r+b") as segment:
+        segment.seek(200)
+        segment.write(b"damage")
+    assert "tracker rejoin" in nodes.run("tracker", "run", "--data-dir", str(nodes.folder("n2"))).err
+    wait_for(lambda: not nodes.status("n1")["quorum"], "n1 to lose its quorum")
+    nodes.ok("tracker", "rejoin", str(nodes.folder("n2")), "--yes")
+    nodes.start("n2")
+    wait_for(lambda: nodes.can_sign_in("ana", "n2"), "n2 to catch up")
 
 
 def test_cloned_node_is_reported_by_both_instances(nodes: Nodes, tmp_path: Path) -> None:

@@ -26,6 +26,7 @@ from cluster.node.folder_checks import OPERATOR_DAYS, Finding, Severity, certifi
 from cluster.node.recovery.saved_snapshots import PASSPHRASE_VARIABLE, find_snapshot
 from cluster.node.recovery.saved_state import SavedState, read_node, read_snapshot, snapshot_summary
 from cluster.node.recovery.sealed_key import unseal
+from cluster.raft.storage.stamp import CONFLICT_MESSAGE
 from peer.home.account import tracker_client
 from peer.rpc.admin.health import check_trackers
 from state_machine.cluster_version import CLUSTER_VERSION_MAX
@@ -133,17 +134,18 @@ async def _check_node(common: CommonOptions, config: NodeConfig) -> tuple[list[F
     now = datetime.now(UTC)
     findings = await asyncio.to_thread(lambda: list(check_folder(config.folder, now)))
     findings += await _check_cluster(with_cluster_of(common, config.data_dir), config, now)
+    rejoin = f"Get the log from the other nodes: {command_line('tracker rejoin', config.data_dir)}"
     try:
         state = await asyncio.to_thread(read_node, config.data_dir)
     except NodeConflictError:  # The node is running, and verified its log when it started.
         return findings, {}
     except NodeError as error:
-        return [*findings, Finding("log", Severity.BROKEN, str(error), REPLACE)], {}
+        return [*findings, Finding("log", Severity.BROKEN, str(error), rejoin)], {}
     log = f"up to entry {state.last_index} of term {state.last_term}"
     if state.changed_at_ms:
         log += f", last changed {format_time(rfc3339(state.changed_at_ms))}"
-    if state.damage:
-        findings.append(Finding("log", Severity.BROKEN, f"{log}. {state.damage}", REPLACE))
+    if damage := CONFLICT_MESSAGE if config.folder.has_conflict() else state.damage:
+        findings.append(Finding("log", Severity.BROKEN, f"{log}. {damage}", rejoin))
     else:
         findings.append(Finding("log", Severity.OK, log))
     return [*findings, _check_state(state)], state.summary()

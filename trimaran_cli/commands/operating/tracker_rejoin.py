@@ -1,6 +1,7 @@
 from __future__ import annotations
 
 import os
+import sys
 from functools import partial
 from typing import Annotated
 
@@ -26,7 +27,7 @@ async def rejoin(
 ) -> None:
     """Discard the log of a node that has stopped because its log conflicts or is damaged, and get the cluster's.
 
-    The other nodes must have a quorum without it. The node keeps its id and keys, and votes again once it has caught up.
+    The other nodes must have a quorum without it, or all be online. The node keeps its id and keys, and votes again once it has caught up.
     Changes that only this node has are lost, including removals of members. To keep them, use `trimaran tracker restore`.
 
     For example:
@@ -40,6 +41,8 @@ async def rejoin(
     home, out = common.home_folder, common.output
     if not directory and not has_tracker(home):
         raise usage_error("Name a stopped node's data directory.", "Nothing was done.")
+    if not yes and not sys.stdin.isatty():
+        raise usage_error("Discarding the log needs your confirmation. Nothing was done.", "Add --yes.")
     path = expand_path(directory or tracker_folder(home))
     reject_foreign_owner(path)
     config = load_config(path, environment=os.environ)
