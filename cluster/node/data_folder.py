@@ -6,6 +6,7 @@
     begun           marks that the node has run, so it must never start with an empty log again
     lock            locked while the node runs
     trackers.txt    the URLs of all members, for operator commands while this node is down
+    members.json    the members with their keys, which `tracker rejoin` trusts
     old-trackers.txt  after `tracker restore`, the URLs of the old cluster's other nodes
     addresses.json  the address book: the known URLs of the nodes in homes, by key
     raft/           the Raft log and snapshots, and the stamp that tells whether they are a copy
@@ -67,6 +68,7 @@ class DataFolder:
         self.cluster = path / "cluster.json"
         self.has_run_marker = path / "begun"
         self.trackers = path / "trackers.txt"
+        self.members_file = path / "members.json"
         self.old_trackers = path / "old-trackers.txt"
         self.address_book_file = path / "addresses.json"
         self.lock = path / "lock"
@@ -116,6 +118,17 @@ class DataFolder:
     def can_vote(self) -> bool:
         """Return whether the node had complete data when it last ran."""
         return all(stamp.origin.isdigit() for stamp in find_stamps(path.name for path in self.raft.glob("*")))
+
+    def save_members(self, members: list[NodeInfo]) -> None:
+        write_durably(self.members_file, msgspec.json.encode(members))
+        write_durably(self.trackers, "".join(f"{member.http}\n" for member in members).encode())
+
+    def members(self) -> list[NodeInfo]:
+        """Return the cluster's nodes as last saved, or an empty list."""
+        try:
+            return msgspec.json.decode(self.members_file.read_bytes(), type=list[NodeInfo])
+        except OSError, msgspec.DecodeError:
+            return []
 
     def member_urls(self) -> list[str]:
         """Return the URLs of the cluster's nodes as last saved, or an empty list. Raises OSError."""

@@ -187,10 +187,10 @@ async def open_node(config: NodeConfig, on_fatal: Callable[[str], None]) -> Asyn
     except ConsensusStartError as error:
         listener.close()
         raise StorageError(str(error)) from error
-    # `admission_task` adds invited nodes to the membership. Only `member_urls_task` keeps running during the
+    # `admission_task` adds invited nodes to the membership. Only `members_task` keeps running during the
     # leadership transfer at shutdown. Put new tasks into `background_tasks` or `periodic_tasks`.
     admission_task = asyncio.create_task(admission.run_admission_loop())
-    member_urls_task = asyncio.create_task(_save_member_urls(folder, consensus))
+    members_task = asyncio.create_task(_save_members(folder, consensus))
     background_tasks: list[asyncio.Task[None]] = []
     periodic_tasks = PeriodicTasks()
     moves: AddressMonitor | None = None
@@ -240,7 +240,7 @@ async def open_node(config: NodeConfig, on_fatal: Callable[[str], None]) -> Asyn
         # This runs after a failed start and also after the graceful shutdown, so each step must be safe both
         # for a component that never started and for one that has already stopped.
         admission_task.cancel()
-        member_urls_task.cancel()
+        members_task.cancel()
         await cancel_and_wait(*background_tasks)
         await periodic_tasks.stop()
         await server.stop_listening()
@@ -263,15 +263,15 @@ async def _close_registration(folder: DataFolder, service: Service) -> None:
     folder.invite_only_marker.unlink()
 
 
-async def _save_member_urls(folder: DataFolder, consensus: Consensus) -> None:
-    """Keep the members' URLs in the data folder, where operator commands find them while this node is down."""
-    saved = b""
+async def _save_members(folder: DataFolder, consensus: Consensus) -> None:
+    """Keep the members in the data folder, where commands find them while this node is down or its log is damaged."""
+    saved = None
     while True:
-        urls = "".join(f"{node.info.http}\n" for node in consensus.status().nodes).encode()
-        if urls != saved:
+        members = [node.info for node in consensus.status().nodes]
+        if members != saved:
             with suppress(OSError):  # If the disk is full, the next poll retries.
-                await asyncio.to_thread(write_durably, folder.trackers, urls)
-                saved = urls
+                await asyncio.to_thread(folder.save_members, members)
+                saved = members
         await sleep_coalesced(MEMBERSHIP_POLL_SECONDS)
 
 

@@ -225,9 +225,8 @@ async def _check_quorum_is_lost(config: NodeConfig, old: SavedState) -> None:
     if not others:
         return
     reachable = await _reachable_nodes(config, old.cluster_id, others)
-    votes = sum(status.reason != Unready.RESTORED for status in reachable.values()) + (
-        config.folder.can_vote() and not old.damage
-    )
+    can_vote = config.folder.can_vote() and not old.damage
+    votes = sum(status.reason != Unready.RESTORED for status in reachable.values()) + can_vote
     if reachable and votes * 2 > len(old.members):
         raise NodeConflictError(
             f"the cluster has not lost its majority: {' and '.join(reachable)} can be reached",
@@ -236,9 +235,10 @@ async def _check_quorum_is_lost(config: NodeConfig, old: SavedState) -> None:
             f"Otherwise start it: {command_line('tracker run', data_dir=config.data_dir)}",
         )
     for node_id, status in reachable.items():
-        if any(view.id == node_id and view.committed > old.last_index for view in status.nodes):
+        is_ahead = any(view.id == node_id and view.committed > old.last_index for view in status.nodes)
+        if is_ahead or (status.reason != Unready.RESTORED and not can_vote):
             raise NodeConflictError(
-                f"{node_id} has later changes than this node",
+                f"{node_id} may have changes that this node lacks",
                 hint=f"Nothing was changed. Restore from {node_id} instead, or stop it to discard those changes.",
             )
 

@@ -5,8 +5,8 @@ The node keeps its id and keys. It starts as a restored node, and so counts for 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from contextlib import closing, suppress
+from collections.abc import Callable
+from contextlib import closing
 from itertools import chain
 from pathlib import Path
 
@@ -17,16 +17,14 @@ from cluster.api.types import StatusResponse
 from cluster.client.address_updates import STATUS_SECONDS_MAX
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
+from cluster.client.faults import REPLACEMENT
 from cluster.consensus import NodeInfo
 from cluster.node.config import NodeConfig
 from cluster.node.data_folder import ClusterIdentity, DataFolder
 from cluster.node.errors import NodeConflictError
 from cluster.node.process import lock_folder
 from cluster.raft.disk import FolderDisk
-from cluster.raft.recovery.stopped_folder import read_folder
-from cluster.raft.storage.journal_format import Identity
 from cluster.raft.storage.stamp import EMPTIED, Stamp, write_stamp
-from state_machine.machine import StateMachine
 from trimaran.hints import command_line
 from trimaran.system.durable_files import sync_folder, write_durably
 from trimaran.wall_clock import unix_ms
@@ -37,22 +35,12 @@ async def rejoin(config: NodeConfig, confirm: Callable[[], None]) -> Path:
     folder = config.folder
     with lock_folder(folder):
         identity = ClusterIdentity.load(folder)
-        known = _known_members(config, identity)
-        await _working_cluster(config, identity, known)
+        await _working_cluster(config, identity)
         confirm()
-        status = await _working_cluster(config, identity, known)  # The confirmation may have taken long.
+        status = await _working_cluster(config, identity)  # The confirmation may have taken long.
         members = [NodeInfo(node.id, node.raft, node.address, node.key_fingerprint) for node in status.nodes]
         write_durably(folder.cluster, replace(identity, members=members).encode())
         return _empty_log(folder)
-
-
-def _known_members(config: NodeConfig, identity: ClusterIdentity) -> Sequence[NodeInfo]:
-    """Return the members according to as much of the old log as can be read."""
-    with suppress(OSError, ValueError):
-        log = read_folder(config.folder.raft, Identity(config.node_id, identity.cluster_id), StateMachine())
-        if log.members:
-            return log.members
-    return identity.members
 
 
 def _empty_log(folder: DataFolder) -> Path:
@@ -69,19 +57,21 @@ def _empty_log(folder: DataFolder) -> Path:
     return old_log
 
 
-async def _working_cluster(
-    config: NodeConfig, identity: ClusterIdentity, members: Sequence[NodeInfo]
-) -> StatusResponse:
-    """Return the status of one of `members` if the cluster can do without this node's log. Raises `NodeConflictError`."""
+async def _working_cluster(config: NodeConfig, identity: ClusterIdentity) -> StatusResponse:
+    """Return the status of a member, if the cluster can do without this node's log. Raises `NodeConflictError`."""
     folder = config.folder
-    known = chain(folder.member_urls(), *folder.address_book().values(), folder.hints())
-    urls = list(dict.fromkeys([*known, *(member.http for member in members)]))
+    if not (members := folder.members()):
+        raise NodeConflictError(
+            "this node does not know the current members, so it cannot tell whom to trust",
+            hint=f"Nothing was changed. Replace it: {REPLACEMENT}",
+        )
+    urls = [*(member.http for member in members), *chain(*folder.address_book().values()), *folder.hints()]
     advice = (
         "Nothing was changed. Start the other nodes, and try again. If some are permanently lost, run "
         f"`{command_line('tracker restore', 'DIR')}` on the one with the latest log."
     )
     try:
-        async with TrackerClient(urls, ca=folder.ca) as client:
+        async with TrackerClient(list(dict.fromkeys(urls)), ca=folder.ca) as client:
             # A removed node has the CA's key too.
             await client.pin([member.key_fingerprint for member in members])
             status = await client.with_timeout(STATUS_SECONDS_MAX).status()

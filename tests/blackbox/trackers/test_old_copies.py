@@ -13,6 +13,7 @@ import pytest
 from nodes import Nodes, three_nodes
 from rig import Process, move_leader, wait_for
 
+from cluster.node.data_folder import DataFolder
 from testkit.network.ports import free_base_port
 
 pytestmark = pytest.mark.slow
@@ -106,12 +107,14 @@ def test_node_with_a_conflicting_log_stays_stopped_until_it_rejoins(nodes: Nodes
 def test_one_of_two_nodes_rejoins_with_a_damaged_log(nodes: Nodes) -> None:
     nodes.ok("cluster", "remove", "n3", "--yes", TRIMARAN_OPERATOR=str(nodes.data))
     nodes.person("ana")
+    wait_for(lambda: len(DataFolder(nodes.folder("n2")).members()) == 2, "n2 to save the members")
     nodes.stop("n2")
     with next((nodes.folder("n2") / "raft").glob("journal-*")).open("r+b") as segment:
         segment.seek(200)
         segment.write(b"damage")
     assert "tracker rejoin" in nodes.run("tracker", "run", "--data-dir", str(nodes.folder("n2"))).err
     wait_for(lambda: not nodes.status("n1")["quorum"], "n1 to lose its quorum")
+    assert "Restore from n1 instead" in nodes.run("tracker", "restore", str(nodes.folder("n2")), "--yes").err
     nodes.ok("tracker", "rejoin", str(nodes.folder("n2")), "--yes")
     nodes.start("n2")
     wait_for(lambda: nodes.can_sign_in("ana", "n2"), "n2 to catch up")
