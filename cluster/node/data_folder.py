@@ -107,7 +107,7 @@ class DataFolder:
         require_access(self.path, (self.lock, *_with_entries(self.raft)), writes=True)
 
     def has_conflict(self) -> bool:
-        """Return whether the node has stopped for good, because its log conflicts with the leader's."""
+        """Return whether the node has stopped permanently, because its log conflicts with the leader's."""
         return has_conflict(path.name for path in self.raft.glob("*"))
 
     def mark_as_copied(self) -> None:

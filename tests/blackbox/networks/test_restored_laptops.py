@@ -26,7 +26,7 @@ def problem(laptop: Laptop, code: str) -> dict:
     found = []
 
     def is_named() -> bool:
-        found[:] = [each for each in laptop.answer("status")["problems"] if each["code"] == code]
+        found[:] = [named for named in laptop.answer("status")["problems"] if named["code"] == code]
         return bool(found)
 
     wait_until(is_named, WAIT_SECONDS, f"{laptop.name}'s status says {code}")

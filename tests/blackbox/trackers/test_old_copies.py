@@ -120,6 +120,19 @@ def test_one_of_two_nodes_rejoins_with_a_damaged_log(nodes: Nodes) -> None:
     wait_for(lambda: nodes.can_sign_in("ana", "n2"), "n2 to catch up")
 
 
+@pytest.mark.long
+def test_rejoin_does_not_trust_a_removed_node(nodes: Nodes) -> None:
+    nodes.stop("n3")
+    nodes.ok("cluster", "remove", "n3", "--yes", TRIMARAN_OPERATOR=str(nodes.data))
+    folder = DataFolder(nodes.folder("n1"))
+    wait_for(lambda: len(folder.members()) == 2, "n1 to save the members")
+    nodes.stop("n1", "n2")
+    nodes.start("n3")
+    folder.hints_file.write_text(nodes.url("n3"))
+    shutil.rmtree(folder.raft)
+    assert "no other node responds" in nodes.run("tracker", "rejoin", str(folder.path), "--yes").err.lower()
+
+
 def test_cloned_node_is_reported_by_both_instances(nodes: Nodes, tmp_path: Path) -> None:
     ana = nodes.person("ana")
     nodes.stop("n2")

@@ -182,7 +182,7 @@ def test_an_old_copy_is_ignored_and_learns_that_it_is_one() -> None:
 @pytest.mark.parametrize(
     "previous", [(4, 2), (3, 2), (1, 2)], ids=["at the commit index", "before it", "at the first entry"]
 )
-def test_a_conflict_stops_the_node_for_good(previous: tuple[int, int]) -> None:
+def test_a_conflict_stops_the_node_permanently(previous: tuple[int, int]) -> None:
     node = LoneNode()
     node.append([entry(index, 1) for index in range(2, 5)], commit=4)
     node.append([], term=2, previous=previous, sender="n3")

@@ -139,7 +139,7 @@ def is_unallocated(descriptor: int, offset: int, length: int) -> bool:
 def may_be_written(descriptor: int, idle_seconds: float = 3600) -> bool:
     """Linux grants a read lease only if no process has the file open for writing; see fcntl(2).
 
-    NFS 4 and SMB also refuse it whenever the server has not delegated the file, so there a refusal proves nothing.
+    NFS 4 and SMB also refuse it whenever the server has not delegated the file, so there that proves nothing.
     """
     if sys.platform == "linux":
         try:
