@@ -47,6 +47,7 @@ def assert_asks_for_an_upgrade(member: Member, directory: Path, code: str, *word
     assert contents(directory) == before
 
 
+@pytest.mark.long
 def test_migrations_survive_a_kill_at_each_step(
     tmp_path: Path, current: Installation, later: Installation, kills: Path
 ) -> None:

@@ -220,6 +220,7 @@ def test_no_received_name_leaves_its_folder_and_none_is_deleted(team: Team, tmp_
     win.answer("sync", "remove", "..\\group")
 
 
+@pytest.mark.long
 def test_paths_and_patterns_can_be_written_as_on_windows(team: Team) -> None:
     win, private = team.win, ["x.log", "priv/pay.txt", "raw/big.bin", "my pay", "Desktop.ini", "~WRL0001.tmp"]
     folder = write(win.profile / "My Docs", {name: name for name in [*private, "a.jpg", "b.jpg"]})

@@ -144,13 +144,13 @@ def test_the_health_check_fails_unless_a_node_with_a_stalled_disk_gives_way() ->
     result = run(seed, 60.0)
     assert not result.violations and result.fault_counts["all_disks_slow"]
     (violation,) = run(seed, 60.0, WITHOUT[STALL]).violations
-    assert violation.startswith("a ready majority accepts no write")
+    assert violation.startswith("a ready node does not help to commit")
 
 
 @pytest.mark.long
 def test_the_health_check_fails_if_a_frozen_node_counts_as_ready() -> None:
-    assert not run(62, 60.0).violations
-    (violation,) = run(62, 60.0, WITHOUT[FROZEN]).violations
+    assert not run(426, 60.0).violations
+    (violation,) = run(426, 60.0, WITHOUT[FROZEN]).violations
     assert violation.startswith("a ready node does not help to commit")
 
 

@@ -458,9 +458,9 @@ async def test_a_share_is_served_although_its_author_learns_of_the_restore_only_
 ) -> None:
     watch, has_published = TrackerClient.watch, asyncio.Event()
 
-    async def report_restore_late(*arguments: Any) -> AsyncIterator[object]:
+    async def report_restore_late(*arguments: Any, **options: Any) -> AsyncIterator[object]:
         try:
-            async for message in watch(*arguments):
+            async for message in watch(*arguments, **options):
                 yield message
         except HistoryGone:
             await has_published.wait()

@@ -33,9 +33,12 @@ async def test_surviving_home_restores_the_cluster_and_members_continue(
 
     await until(lambda: "no quorum" in ben.run("status").stdout, 30, "status misses the majority")
     said = ben.run("status").stdout
-    assert "restore" not in said and "Ask ana to turn on that device" in said
+    assert said.index("Ask ana to turn on that device") < said.index(
+        "Only if no majority will ever vote again"
+    )
     await until(lambda: "trimaran tracker restore" in ben.run("cluster", "status").stdout, 30, "the way out")
-    assert ben.run("tracker", "restore").stderr.endswith("trimaran stop\n")
+    assert "needs your confirmation" in ben.run("tracker", "restore").stderr
+    assert ben.answer("status")["pid"], "a restore that is not confirmed leaves the daemon running"
     ben.answer("stop")
     done = ben.run("tracker", "restore", "--yes")
     assert done.returncode == 0, done.stderr
