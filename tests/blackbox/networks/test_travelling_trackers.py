@@ -132,7 +132,7 @@ def test_two_laptops_in_cafes_sync_through_a_tracker_without_the_folder(internet
     wait_until(lambda: team.leader() is ben, WAIT_SECONDS, "Ben's tracker leads")
     term = ben.tracker_status()["term"]
     for laptop in (ana, ben, cho):
-        until_all_work(laptop, "may fail: NO. Only ben")
+        until_all_work(laptop, f"may fail: NO. Only {ben.tracker_status()['node']}")
     assert "only the tracker on ben's" in ana.answer("status")["redundancy"][0]["availability"]["reason"]
     old_ca = published_ca(cho)
     ana.answer("cluster", "rotate-ca", "--yes")

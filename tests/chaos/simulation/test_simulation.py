@@ -67,9 +67,7 @@ REQUIRED_FAULTS = (
     "ended_at_synced",
     "ended_by_failed_sync",
     "folder_vanished",
-    "frozen",
     "moved",
-    "old_copy_woke",
     "rejoined",
     "restored",
     "suspended",
@@ -149,9 +147,15 @@ def test_the_health_check_fails_unless_a_node_with_a_stalled_disk_gives_way() ->
 
 @pytest.mark.long
 def test_the_health_check_fails_if_a_frozen_node_counts_as_ready() -> None:
-    assert not run(426, 60.0).violations
+    result = run(426, 60.0)
+    assert not result.violations and result.fault_counts["frozen"]
     (violation,) = run(426, 60.0, WITHOUT[FROZEN]).violations
     assert violation.startswith("a ready node does not help to commit")
+
+
+def test_the_old_copy_of_a_moved_home_wakes_without_harm() -> None:
+    result = run(KNOWN_FAILING_SEEDS["restore-old_copy_is_barred"], 12.0)
+    assert not result.violations and result.fault_counts["old_copy_woke"]
 
 
 def test_summary_reports_totals_faults_and_replay_command() -> None:
