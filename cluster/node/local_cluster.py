@@ -22,9 +22,9 @@ import orjson
 from cluster.client.client import TrackerClient
 from cluster.node.config import PREFIX, NodeConfig, load_config, parse_config
 from cluster.node.data_folder import DataFolder
-from cluster.node.errors import ConfigError, NodeConflictError, NodeError
+from cluster.node.errors import ConfigError, NodeConflictError, NodeError, StorageError
 from cluster.node.init import create_cluster
-from cluster.node.process import EXIT_CONFLICT, RunningNode
+from cluster.node.process import EXIT_CONFLICT, EXIT_STORAGE, RunningNode
 from trimaran.key_directories import make_key_directory
 from trimaran.system.child_processes import child_options, module_command
 from trimaran.system.durable_files import write_durably
@@ -148,6 +148,8 @@ def log_file(config: NodeConfig) -> Path:
 def _startup_failure(config: NodeConfig, code: int) -> NodeError:
     lines = log_file(config).read_text(errors="replace").splitlines()
     reason = f": {lines[-1]}" if lines else ""
+    if code == EXIT_STORAGE:
+        return StorageError(f"tracker {config.node_id} cannot start{reason}")
     if code == EXIT_CONFLICT:
         return NodeConflictError(
             f"tracker {config.node_id} cannot start{reason}",

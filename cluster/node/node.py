@@ -51,6 +51,7 @@ from cluster.node.metrics import FolderMetrics
 from cluster.node.operators import OperatorsCheck
 from cluster.node.process import (
     EXIT_CONFLICT,
+    EXIT_STORAGE,
     RunningNode,
     configure_log,
     freeze_restored_state,
@@ -379,6 +380,8 @@ def main() -> int:
         run_node(load_config(Path(sys.argv[1]), environment=os.environ), _print_ready, stop_with_stdin=True)
     except (ConfigError, NodeError, TrimaranError) as error:
         sys.stderr.write(f"{error}\n")
+        if isinstance(error, StorageError):
+            return EXIT_STORAGE
         return EXIT_CONFLICT if isinstance(error, NodeConflictError) else 1
     return 0
 

@@ -23,6 +23,8 @@ from trimaran.system import locks
 
 EXIT_CONFLICT = 5
 """The exit code of a child process whose data folder or port is used by another process."""
+EXIT_STORAGE = 8
+"""The exit code of a child process whose log is damaged or conflicts with the leader's."""
 
 
 @dataclass(frozen=True, slots=True)

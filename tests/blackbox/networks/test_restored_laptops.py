@@ -118,3 +118,13 @@ def test_a_conflict_is_named_and_repaired_in_one_step(team: LaptopTeam) -> None:
     ana.answer("tracker", "rejoin", "--yes")
     until_tolerant(ben)
     assert ana.tracker_status()["ready"]
+
+
+def test_a_damaged_log_is_not_called_complete(internet: Internet) -> None:
+    ana = LaptopTeam(internet).add("ana", maps_port=False)
+    ana.answer("stop")
+    with next((tracker_folder(ana.person.home) / "raft").glob("journal-*")).open("r+b") as segment:
+        segment.seek(200)
+        segment.write(b"damage")
+    started = ana.person.run("start")
+    assert started.returncode == 8 and "is kept" not in started.stderr, started.stderr

@@ -19,7 +19,7 @@ from cluster.client.client import TrackerClient
 from cluster.client.errors import ApiProblem, TrackerError
 from cluster.node.config import load_config
 from cluster.node.init import init_join
-from cluster.node.process import EXIT_CONFLICT
+from cluster.node.process import EXIT_CONFLICT, EXIT_STORAGE
 from cluster.service.authority import AuthorityError
 from testkit.files import paths_below
 from testkit.invites import new_tracker_invite
@@ -228,7 +228,7 @@ async def test_node_locks_its_folder_and_raises_its_descriptor_limit(tmp_path: P
             timeout=DEADLINE_SECONDS,
             check=False,
         )
-        assert third.returncode == 1, "a node that lost its log does not vote as its old self"
+        assert third.returncode == EXIT_STORAGE, "a node that lost its log does not vote as its old self"
         assert "Traceback" not in third.stderr
     finally:
         await trackers.close()
