@@ -72,6 +72,8 @@ def _adds_data(state: State, command: c.Command) -> bool:
             return member is not None and RANKS[command.role] >= RANKS[member.role]
         case c.WithdrawContent():
             return bool(command.digests) or not command.version
+        case c.SetTag():
+            return bool(command.version)
         case c.PutKeyPeer():
             return command.peer_id not in state.peers
         case c.PutSyncReport():

@@ -44,6 +44,7 @@ from peer.rpc.shares import (  # noqa: F401
     cached_versions,
     files,
     history,
+    references,
     restore,
     rollout,
     selective_sync,
@@ -54,6 +55,8 @@ from peer.rpc.shares import (  # noqa: F401
     sync_offers,
     sync_preview,
     sync_wait,
+    tags,
+    verify,
     versions,
     withdrawals,
 )

@@ -16,6 +16,7 @@ from state_machine.schema.fields import (
     ManifestId,
     Message,
     Number,
+    TagName,
     Version,
 )
 from state_machine.schema.lineage import Lineage, Stamp
@@ -35,7 +36,8 @@ ExpectedVersionId = Annotated[
 RemovedFileId = Annotated[Number | None, Meta(description="Chooses among removed files with the same name")]
 # A request may list every version of a history, including those of access keys.
 RedundantStamps = Annotated[
-    tuple[Stamp, ...], Meta(max_length=limits.HISTORY_PER_FILE_MAX + limits.KEY_HISTORY_PER_FILE_MAX)
+    tuple[Stamp, ...],
+    Meta(max_length=limits.HISTORY_PER_FILE_MAX + limits.KEY_HISTORY_PER_FILE_MAX + limits.TAGS_PER_FILE_MAX),
 ]
 
 
@@ -59,7 +61,7 @@ class PublishVersion(Command, Operation[FileResponse], tag="version.publish"):
     version thereby avoids listing its content again just after it was withdrawn.
 
     The response is the version that this request created, or the current version if it has the same manifest and
-    includes as much.
+    includes as much. A request with a `message` always creates a version if the current one `is_automatic`.
     """
 
     group: str
@@ -188,6 +190,27 @@ class SetFileEditors(Command, Operation[FileResponse], tag="file.editors"):
     group: str
     name: str
     editors: FILE_EDITORS
+    actor: str = ""
+    at_ms: Milliseconds = 0
+
+
+@Route("PUT", "/v1/groups/{group}/files/{name}/tags/{tag}", allows_keys=True)
+class SetTag(Command, Operation[FileResponse], tag="file.tag"):
+    """Create, move or delete a tag. A tagged version is never pruned.
+
+    The request is a compare-and-set: unless the tag names `version` already, it must name the version `expected`. For
+    both, 0 means that the tag does not exist. The file's editors may create tags. Its owner, admins, access keys and the
+    member who has set a tag may move and delete it. An access key may tag only a version that is on a replica, or has
+    a tag already, because its device may be gone in a moment. The response is the current version.
+    """
+
+    min_cluster_version = CLUSTER_VERSION_1_3
+
+    group: str
+    name: str
+    tag: Annotated[str, InRequest(TagName)]
+    version: Annotated[int, InRequest(Number)]
+    expected: Annotated[int, InRequest(Number)] = 0
     actor: str = ""
     at_ms: Milliseconds = 0
 

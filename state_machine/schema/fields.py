@@ -13,7 +13,7 @@ from msgspec import Meta
 
 from state_machine import limits
 
-from .names import MESSAGE_SCHEMA, NAME_SCHEMA
+from .names import MESSAGE_SCHEMA, NAME_SCHEMA, TAG_PATTERN
 
 
 class InRequest(NamedTuple):
@@ -58,6 +58,7 @@ ValidSeconds = Annotated[int, Meta(ge=1, le=365 * 86_400)]
 VERSION_MAX = 10**18 - 1
 Version = Annotated[int, Meta(ge=1, le=VERSION_MAX)]
 Message = Annotated[str, Meta(max_length=limits.MESSAGE_CHARS_MAX, extra_json_schema=MESSAGE_SCHEMA)]
+TagName = Annotated[str, matching(TAG_PATTERN)]
 NonNegativeInt64 = Annotated[int, Meta(ge=0, le=2**63 - 1)]
 Revision = NonNegativeInt64
 ParameterValue = str | int | bool  # In an error or an audit log entry.

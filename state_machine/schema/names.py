@@ -29,6 +29,9 @@ NAME_SCHEMA: Final = {
 }
 """The rules of `name_error` as JSON Schema, for the OpenAPI document."""
 _VERSION: Final = re.compile(".+@[0-9]+")
+# A tag is neither a version number nor a manifest id.
+TAG_PATTERN: Final = f"(?![0-9]+$)[A-Za-z0-9][A-Za-z0-9._+-]{{0,{limits.TAG_CHARS_MAX - 1}}}"
+_TAG: Final = re.compile(TAG_PATTERN)
 _PEER_ID: Final = re.compile(f"[a-z2-7]{{{limits.PEER_ID_CHARS}}}")
 _SHA256: Final = re.compile(f"[0-9a-f]{{{limits.MANIFEST_ID_CHARS}}}")
 UUID7_PATTERN: Final = "[0-9a-f]{8}-[0-9a-f]{4}-7[0-9a-f]{3}-[89ab][0-9a-f]{3}-[0-9a-f]{12}"
@@ -95,6 +98,10 @@ def is_sha256(text: str) -> bool:
 def looks_like_version(name: str) -> bool:
     """Return whether a name has the form NAME@N, which is reserved for referring to versions."""
     return _VERSION.fullmatch(name) is not None
+
+
+def is_tag(text: str) -> bool:
+    return _TAG.fullmatch(text) is not None
 
 
 def file_name_bytes(name: str) -> int:

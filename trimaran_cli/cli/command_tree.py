@@ -50,6 +50,7 @@ COMMANDS: dict[str, dict[str, str]] = {
     "Files": {
         "log files.history:log": "List the versions of a share or of one file.",
         "diff files.history:diff": "List the files that differ between two versions.",
+        "tag files.tag:tag": "Name a version and keep it, or list the tags of a share.",
         "mv files.history:mv": "Rename a share within its group.",
         "unshare files.share:unshare": "Stop serving a share from this device. The current files stay.",
         "rm files.history:rm": "Delete a share, one version of it, or one path in it.",

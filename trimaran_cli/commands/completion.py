@@ -1,6 +1,6 @@
 """Shell completion.
 
-Cyclopts generates the scripts for commands and options, and this module adds groups and shares.
+Cyclopts generates the scripts for commands and options, and this module adds groups, shares and tags.
 
 On Tab, the scripts run the hidden command `trimaran --complete-names`, which calls `names`. `PLACES` in the
 scripts is replaced with `_NAME_POSITIONS`.
@@ -29,6 +29,7 @@ _TAKE_SHARE = [
     "cat",
     "log",
     "diff",
+    "tag",
     "restore",
     "mv",
     "unshare",
@@ -37,11 +38,12 @@ _TAKE_SHARE = [
     "verify",
     "transfer",
     "link",
+    "cache",
 ]
 # Matches "COMMAND POSITION PREVIOUS-WORD" wherever a name may follow. Elsewhere, Tab starts no process.
 _NAME_POSITIONS = (
-    "^(get|cat|ls|log|diff|restore|mv|unshare|rm|rollout|verify) 2 "
-    "|^(group|member|invite|key|link|replica|sync|transfer) 3 | (-g|--group)$"
+    "^(get|cat|ls|log|diff|tag|restore|mv|unshare|rm|rollout|verify) 2 "
+    "|^(diff|cache|group|member|invite|key|link|replica|sync|transfer) 3 | (-g|--group)$"
 )
 # These wrappers are appended to the generated scripts, and try `names` first. Bash needs `-o default` to fall back to
 # file names.
@@ -59,6 +61,7 @@ _trimaran_with_names() {
   fi
   [[ $COMPREPLY ]] || _trimaran "$@"
 }
+shopt -u hostcomplete  # Otherwise "@" ends a word.
 complete -o default -F _trimaran_with_names trimaran
 """,
     "zsh": r"""
@@ -89,7 +92,7 @@ complete -c trimaran -n '__fish_seen_subcommand_from share get' -s g -l group -r
 
 
 def install_completion(*, shell: Literal["bash", "zsh", "fish"] | None = None, program: Program) -> None:
-    """Install shell completion for commands, options, groups and shares.
+    """Install shell completion for commands, options, groups, shares and tags.
 
     Args:
         shell: The shell. Defaults to the current one.
@@ -103,7 +106,7 @@ def install_completion(*, shell: Literal["bash", "zsh", "fish"] | None = None, p
 
 
 def names(command: str, previous: str, typed: str = "", /, *, common: CommonOptions = DEFAULTS) -> None:
-    """Print the groups or shares that start with `typed`, for the completion scripts. Never starts a daemon.
+    """Print the groups, shares or tags that start with `typed`, for the completion scripts. Never starts a daemon.
 
     `previous` is the word before `typed`.
     """
@@ -115,7 +118,10 @@ def names(command: str, previous: str, typed: str = "", /, *, common: CommonOpti
     group, slash, _ = typed.partition("/")
     client = common.client
     if slash:
-        found = [f"{group}/{share.name}" for share in client.files.shares(group)]
+        shares = client.files.shares(group)
+        found = [f"{group}/{share.name}" for share in shares]
+        if "@" in typed:
+            found += [f"{group}/{share.name}@{tag}" for share in shares for tag in share.tags]
     else:
         ending = "/" if command in _TAKE_SHARE and previous not in ("-g", "--group") else ""
         found = [own_group.name + ending for own_group in client.groups.list(own=True) if own_group.role]

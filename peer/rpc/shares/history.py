@@ -17,8 +17,9 @@ from cluster.api import types as t
 from peer.home.records import GroupKey
 from peer.manifest import Entry, FileEntry, FolderEntry, Manifest
 from peer.paths import conflict_original_path, covering_path, with_ancestors
-from peer.rpc.host import Host, handles
+from peer.rpc.host import Count, Host, handles
 from peer.rpc.shares import files
+from peer.rpc.shares.references import resolve_reference, tags_of, unix_time
 from peer.rpc.shares.versions import differences, read_history
 from peer.session.engine import Engine
 from peer.storage.index import FileStatus
@@ -47,11 +48,26 @@ class _Step(NamedTuple):
     own: list[r.Difference]  # The changes that were not made by a pruned, unreadable or merged version.
 
 
-@handles(Client.log)
-async def history(host: Host, shared: str) -> r.History:
-    group, name, path = parse_path_in_group(shared)
+@handles(Client._log)
+async def history(host: Host, shared: str, count: Count | None, since: float | None) -> r.History:
+    group, typed_name, path = parse_path_in_group(shared)
+    name, last = await resolve_reference(host, group, typed_name)
     engine = await host.engine()
     versions = await files.current_versions(host, group, name)
+    head = versions[-1]
+
+    def selected[V: (t.FileView, r.HistoryEntry)](listed: list[V]) -> list[V]:
+        listed = [
+            version
+            for version in listed
+            if version.version <= (last or head.version) and (since is None or unix_time(version) >= since)
+        ]
+        return listed if count is None else listed[max(0, len(listed) - count) :]
+
+    if not path and (
+        wanted := selected(versions)
+    ):  # The version before shows what the first one has changed.
+        versions = versions[max(0, versions.index(wanted[0]) - 1) :]
     warnings = await fetch_manifests(engine, versions)
     key = engine.agent.credentials.require_group(group)
     # The size of each file that the result concerns. For a whole folder, those are its current files.
@@ -91,7 +107,10 @@ async def history(host: Host, shared: str) -> r.History:
             changes.append(change)
         return changes
 
-    changes = await asyncio.to_thread(of_path if path else of_share)
+    changes = [
+        replace(change, tags=tags_of(head, change.version))
+        for change in selected(await asyncio.to_thread(of_path if path else of_share))
+    ]
     bytes_max = await asyncio.to_thread(engine.history.file_bytes_max)
     if max(sizes, default=0) > bytes_max:
         warnings.append(

@@ -25,11 +25,15 @@ WAIT_SECONDS: Final = 0.25  # The initial polling interval.
 WAIT_SECONDS_MAX: Final = 2.0
 
 
-async def require_other_replica(host: Host, group: str) -> None:
-    """Raise `TrimaranError` unless the group has an active replica on another device."""
+async def has_other_replica(host: Host, group: str) -> bool:
+    """Return whether the group has an active replica on another device."""
     machine = (await host.engine()).agent.announcer.machine
     listed = [] if await groups.is_missing(host, group) else (await replicas(host, group)).replicas
-    if not any(replica.counts and replica.machine != machine for replica in listed):
+    return any(replica.counts and replica.machine != machine for replica in listed)
+
+
+async def require_other_replica(host: Host, group: str) -> None:
+    if not await has_other_replica(host, group):
         raise ConflictError(
             f"{group} has no replica on another device to wait for. Nothing was shared.",
             code="no-replica",
@@ -38,10 +42,16 @@ async def require_other_replica(host: Host, group: str) -> None:
 
 
 async def wait_for_replicas(
-    host: Host, shared: r.ShareResult, timeout_seconds: float | None, on_progress: r.OnProgress
+    host: Host,
+    shared: r.ShareResult,
+    timeout_seconds: float | None,
+    on_progress: r.OnProgress,
+    *,
+    needs_all: bool = True,
 ) -> r.ShareResult:
     """Poll the trackers until a version has reached the group's replication factor, and return the updated report.
 
+    Without `needs_all`, one replica is enough.
     If the share is queued because the trackers are offline, this first waits for its publication. Raises
     `UnfinishedError` on timeout, and `ConflictError` if waiting cannot succeed.
     """
@@ -75,7 +85,9 @@ async def wait_for_replicas(
                         (engine.agent.credentials.require_group(group), shared.manifest_id)
                     )
                     answer = await host.read(t.ListCopies(group, name, version=shared.version))
-                    if _is_replicated(shared, answer, engine.agent.announcer.machine, is_here=is_here):
+                    if _is_replicated(
+                        shared, answer, engine.agent.announcer.machine, is_here=is_here, needs_all=needs_all
+                    ):
                         return msgspec.structs.replace(shared, replicas=answer.copies.replicas)
                     waiting = await _progress(host, shared, answer)
                 on_progress(waiting)
@@ -109,7 +121,9 @@ def _published(
     return outcome
 
 
-def _is_replicated(shared: r.ShareResult, answer: t.CopiesResponse, machine: str, *, is_here: bool) -> bool:
+def _is_replicated(
+    shared: r.ShareResult, answer: t.CopiesResponse, machine: str, *, is_here: bool, needs_all: bool
+) -> bool:
     """Return whether enough replicas hold the version. Raises `ConflictError` if waiting cannot help.
 
     `machine` is the machine id of this device, and `is_here` says whether it still has the version.
@@ -121,7 +135,7 @@ def _is_replicated(shared: r.ShareResult, answer: t.CopiesResponse, machine: str
             code="source-changed",
             hint="Share it again with --replace and --wait while nothing writes to it.",
         )
-    if copies.replicas < copies.wanted:
+    if copies.replicas < (copies.wanted if needs_all else min(1, copies.wanted)):
         return False
     if not any(holder.is_in_replica and holder.machine != machine for holder in answer.holders):
         raise ConflictError(

@@ -25,6 +25,7 @@ from peer.rpc.shares.edits import publish_restore, update_send_only_folders, wit
 from peer.rpc.shares.files import announce_all_versions, check_message
 from peer.rpc.shares.history import history as path_history
 from peer.rpc.shares.history import last_states
+from peer.rpc.shares.references import resolve_reference
 from peer.rpc.shares.versions import read_history
 from state_machine import commands as c
 from trimaran import reports as r
@@ -60,7 +61,7 @@ async def restore(
     deleted_in: str,
 ) -> t.FileView | r.RestoredFile:
     group, typed_name, path = parse_path_in_group(shared)
-    name, number = split_version(typed_name)
+    name, number = await resolve_reference(host, group, typed_name)
     if previous and number is not None:
         raise usage_error("Specify either NAME@N or --previous. Nothing was restored.")
     is_plain = number is None and not (previous or orphaned or file_id is not None)
@@ -146,7 +147,7 @@ async def _previous_number(host: Host, group: str, name: str) -> int:
 
 async def _earlier_state(host: Host, share: str, path: str) -> int:
     """Return the number of the version that wrote a path's previous content."""
-    changes = (await path_history(host, f"{share}/{path}")).changes
+    changes = (await path_history(host, f"{share}/{path}", None, None)).changes
     writes = changes[:1] + [change for before, change in pairwise(changes) if change.path == before.path]
     earlier = [change.version for change in writes[:-1] if not change.is_deleted]
     if earlier:
@@ -206,7 +207,7 @@ async def _restore_path(
     earlier_manifest = await asyncio.to_thread(withdrawn.without_blocked, earlier_manifest)
     old_path = path
     if not any(earlier_manifest.subtree(path)):  # It may have been renamed since.
-        changes = (await path_history(host, f"{group}/{name}/{path}")).changes
+        changes = (await path_history(host, f"{group}/{name}/{path}", None, None)).changes
         old_path = next((change.path for change in reversed(changes) if change.version <= number), path)
     entries = await asyncio.to_thread(
         lambda: [

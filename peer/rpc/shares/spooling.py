@@ -14,15 +14,13 @@ import shutil
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 
-import msgspec
-
 from cluster.api import types as t
 from peer.errors import require_valid_name, translate_system_error
 from peer.home.records import ShareRequest
 from peer.paths import check_name
 from peer.rpc.folders import default_folder
 from peer.rpc.host import Host, Seconds, handles
-from peer.rpc.shares import files, replica_wait
+from peer.rpc.shares import files, tags
 from peer.sharing.file_rights import FilePermissions
 from peer.storage.unsafe_paths import reject_group_folder
 from trimaran import reports as r
@@ -89,12 +87,16 @@ async def spool_upload(
 
 
 @handles(Client._prepare_stream)
-async def prepare_stream(host: Host, group: str, name: str, replace: bool, message: str, wait: bool) -> str:
+async def prepare_stream(
+    host: Host, group: str, name: str, replace: bool, message: str, tag: str, wait: bool
+) -> str:
     """Check that the share can succeed before the client reads its input, and return the folder to spool it to."""
     require_valid_name(name)
     files.check_message(message)
     engine = await host.engine()
     is_offline, is_group_new = await files.check_group(host, group, wait=wait)
+    if tag:
+        await tags.check_new_tag(host, None if is_group_new else group, name, tag)
     view = engine.agent.views.by_name(group)
     current = view.by_name(name) if view is not None else None
     if is_group_new:
@@ -130,6 +132,7 @@ async def share_spooled(
     name: str,
     replace: bool,
     message: str,
+    tag: str,
     wait: bool,
     timeout_seconds: Seconds | None,
     on_progress: r.OnProgress,
@@ -138,10 +141,8 @@ async def share_spooled(
     """Share a spooled file. `on_shared` is called before the optional wait for replicas."""
     files.check_message(message)
     request = ShareRequest(replace=replace, force=replace, message=message, is_spooled=True)
-    report = await files.submit_share(host, path, group, name, request, on_progress, checks_secrets=False)
+    report = await files.submit_share(
+        host, path, group, name, request, tag, on_progress, checks_secrets=False
+    )
     on_shared(report)
-    if not wait:
-        return report
-    done = await replica_wait.wait_for_replicas(host, report, timeout_seconds, on_progress)
-    warnings = tuple(dict.fromkeys((*report.warnings, *done.warnings)))
-    return msgspec.structs.replace(done, warnings=warnings)
+    return await files.finish_share(host, report, tag, timeout_seconds, on_progress, wait=wait)

@@ -15,6 +15,7 @@ from peer.rpc.last_copies import in_trash
 from peer.rpc.shares.conflicts import change_files
 from peer.rpc.shares.files import show_file
 from peer.rpc.shares.new_paths import check_neighbours
+from peer.rpc.shares.references import resolve_reference
 from peer.storage.ignores import is_rule_file
 from peer.storage.index import TrashRow
 from peer.storage.trash import ID_CHARS, Trash, location, may_hold_links
@@ -32,7 +33,7 @@ from trimaran.rpc import files as declared
 from trimaran.rpc.sync import Sync
 from trimaran.structs import convert_struct
 from trimaran.system.paths import real_path
-from trimaran.values import parse_shared_name, split_version
+from trimaran.values import parse_path_in_group, parse_shared_name
 
 
 @handles(Client.mv)
@@ -89,10 +90,8 @@ async def compare(
     engine = await host.engine()
     downloads = engine.downloads
 
-    async def manifest_of(text: str, *, is_current: bool = False) -> Manifest:
-        group, typed = parse_shared_name(text)
-        name, version = split_version(typed)
-        file = await downloads.find_version(group, name, None if is_current else version)
+    async def manifest_of(group: str, name: str, number: int | None) -> Manifest:
+        file = await downloads.find_version(group, name, number)
         if seconds_max is not None:
             manifest = await engine.manifest_fetches.manifest(file, seconds_max)
         else:
@@ -100,14 +99,29 @@ async def compare(
         withdrawn = engine.store.withdrawn_from(engine.agent.credentials.require_group(group), file.share_id)
         return await asyncio.to_thread(withdrawn.without_blocked, manifest)
 
-    name, version = split_version(parse_shared_name(shared)[1])
-    if other is None and version is None:
+    group, typed, path = parse_path_in_group(shared)
+    name, number = await resolve_reference(host, group, typed)
+    if other is None and number is None:
         raise usage_error(
-            f"Specify the earlier version, as in {shared}@3.",
+            f"Specify the earlier version, as in {group}/{name}@3.",
             f"To list them: {command_line('log', shared)}",
         )
-    old, new = await manifest_of(shared), await manifest_of(other or shared, is_current=other is None)
-    return await asyncio.to_thread(differences, old, new, name)
+    other_group, other_typed, other_path = parse_path_in_group(other) if other else (group, name, path)
+    if path and other_path and path != other_path:
+        raise usage_error("The two paths differ.", "Name the same path in both versions.")
+    other_name, other_number = await resolve_reference(host, other_group, other_typed)
+    old, new = (
+        await manifest_of(group, name, number),
+        await manifest_of(other_group, other_name, other_number),
+    )
+    path = path or other_path
+    if path and not await asyncio.to_thread(lambda: old.has_path(path) or new.has_path(path)):
+        raise NotFoundError(
+            f"Neither version has {path[:300]!r}.",
+            code="no-such-path",
+            hint=f"To list the contents: {command_line('ls', f'{group}/{typed}')}",
+        )
+    return await asyncio.to_thread(differences, old, new, name, path)
 
 
 def differences(old: Manifest, new: Manifest, name: str, within: str = "") -> list[r.Difference]:

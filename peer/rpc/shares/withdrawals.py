@@ -20,18 +20,20 @@ from peer.paths import conflict_original_path, covering_path
 from peer.rpc.host import Count, Host, handles
 from peer.rpc.shares.edits import remove_paths
 from peer.rpc.shares.history import earlier_paths, fetch_manifests
+from peer.rpc.shares.references import resolve_reference
 from peer.rpc.shares.versions import read_history
 from peer.session.engine import Engine
 from peer.sharing.file_rights import FilePermissions
 from peer.storage.withdrawn import digests_of
 from state_machine import commands as c
 from state_machine.limits import DIGESTS_PER_WITHDRAWAL_MAX
+from state_machine.schema.names import is_tag
 from trimaran import reports as r
 from trimaran.client import Client
 from trimaran.errors import DeniedError, NotFoundError, TrimaranError, usage_error
 from trimaran.formatting import format_count, format_names, format_user
 from trimaran.hints import command_line
-from trimaran.values import parse_path_in_group, parse_shared_name, split_version
+from trimaran.values import parse_path_in_group, parse_shared_name
 
 ATTEMPTS_MAX: Final = 5  # A withdrawal starts over if a version is published meanwhile.
 
@@ -52,7 +54,13 @@ class _History(NamedTuple):
 @handles(Client.rm)
 async def remove(host: Host, shared: str) -> t.Done | r.Withdrawal:
     group, typed_name, path = parse_path_in_group(shared)
-    name, number = split_version(typed_name)
+    name, number = await resolve_reference(host, group, typed_name)
+    if number is not None and is_tag(tag := typed_name.removeprefix(f"{name}@")):
+        raise usage_error(
+            f"{tag} is a tag. Nothing was changed.",
+            f"To delete the tag, run `{command_line('tag', f'{group}/{name}', tag, delete=True)}`. "
+            f"To withdraw its version: {command_line('rm', f'{group}/{name}@{number}')}",
+        )
     if path:
         _reject_version(number)
         return await remove_paths(host, group, name, [path], keeps_parents=False)
@@ -68,7 +76,7 @@ async def purge(
 ) -> r.Withdrawal | t.Done:
     group, typed_name, path = parse_path_in_group(shared)
     if path:
-        name, number = split_version(typed_name)
+        name, number = await resolve_reference(host, group, typed_name)
         _reject_version(number)
         if file_id is not None or orphaned:
             raise usage_error("--file-id and --orphaned are for a whole share. Nothing was changed.")

@@ -68,6 +68,8 @@ def file_view(state: State, group: str, name: str, row: File) -> FileView:
         withdrawn_revision=row.withdrawn_revision,
         modified_revision=row.modified_revision,
         evicted_until=rfc3339(row.evicted_until_ms) if row.evicted_until_ms else None,
+        tags={tag.name: tag.number for tag in row.tags},
+        restored_tags=[tag.name for tag in row.tags if tag.revision < state.timelines.era_revision],
     )
 
 
@@ -169,6 +171,20 @@ def find_version(state: State, group: str, name: str, number: int | None) -> Fil
 
 def is_owner_or_admin(file: File, user: str, member: Member) -> bool:
     return user == file.owner or member.is_admin
+
+
+def is_maintainer(file: File, user: str, member: Member) -> bool:
+    """Return whether the user is the file's owner, an admin or an access key.
+
+    A key with write access may replace any file, so that a rotated key can continue the files of its
+    predecessor.
+    """
+    return is_owner_or_admin(file, user, member) or member.is_key
+
+
+def may_replace(state: State, group: str, file: File, user: str, member: Member) -> bool:
+    group_editors = state.groups[group].settings.editors
+    return "all" in (file.editors, group_editors) or is_maintainer(file, user, member)
 
 
 def require_owner_or_admin(name: str, file: File, user: str, member: Member) -> None:

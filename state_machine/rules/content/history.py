@@ -13,6 +13,7 @@ Times come from the clocks of the nodes that proposed the versions, and may be o
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Iterable, Mapping
 from itertools import pairwise
 from typing import Final
 
@@ -56,6 +57,19 @@ def mark_name_unused(state: State, group: str, name: str, number: int) -> None:
     state.groups.put(group, replace(row, number_floor=max(row.number_floor, floor)))
 
 
+def renumbered(versions: Iterable[File], numbers: Mapping[int, int], revision: int) -> list[File]:
+    """Return a history under a new name. `numbers` maps the old version numbers to the new ones."""
+    return [
+        replace(
+            version,
+            number=numbers[version.number],
+            renamed_revision=revision,
+            tags=tuple(replace(tag, number=numbers[tag.number]) for tag in version.tags),
+        )
+        for version in versions
+    ]
+
+
 def plan_pruning(
     state: State, group: str, name: str, new: File, redundant_stamps: set[int], *, manages: bool
 ) -> tuple[list[File], int]:
@@ -65,7 +79,10 @@ def plan_pruning(
     `manages` is whether the author may evict the versions of others. Raises `RuleError` if the history is
     full and no version can be evicted.
     """
-    listed = state.history(group, name)
+    *earlier, head = state.history(group, name)
+    # Tags have their own limit, so that no number of them can block a publish.
+    tagged = {tag.number for tag in head.tags}
+    listed = [*(version for version in earlier if version.number not in tagged), head]
     now_ms = min(new.shared_ms, listed[-1].shared_ms)  # Using the earlier time tolerates one fast clock.
     # A state that outlives the day on which it was written is also in that day's last version. Any other state was
     # replaced within a day.
@@ -205,13 +222,15 @@ def _prunable_versions(listed: list[File], new: File, now_ms: int) -> list[File]
 def intermediate_versions(listed: list[File]) -> list[int]:
     """Return the numbers of the intermediate versions from a file watcher.
 
-    Such a version is neither the first nor the last of its hour, and no other version has the same content.
+    Such a version is neither the first nor the last of its hour, and no other version has the same content. It has no tag.
     """
+    tagged = {tag.number for tag in listed[-1].tags}
     uses = Counter(version.manifest_id for version in listed)
     return [
         version.number
         for before, version, after in zip(listed, listed[1:], listed[2:], strict=False)
         if version.is_automatic
+        and version.number not in tagged
         and uses[version.manifest_id] == 1
         and before.shared_ms // HOUR_MS == version.shared_ms // HOUR_MS == after.shared_ms // HOUR_MS
     ]

@@ -16,7 +16,7 @@ from state_machine.rules.swarms import emit_replicas_changed
 from state_machine.state.rows import RemovedFile
 from state_machine.state.state import State
 
-from . import files, history
+from . import files, history, tags
 
 
 def may_see_removed(state: State, group: str, user: str, key: str, row: RemovedFile) -> bool:
@@ -77,10 +77,9 @@ def restore_file(state: State, command: RestoreFile, draft: Draft) -> Any:
 
     last = history.last_version_number(state, group, name)
     step = 0 if last == row.versions[-1].number else max(0, last + 1 - row.versions[0].number)
-    *earlier, current = (
-        replace(version, number=version.number + step, renamed_revision=draft.revision)
-        for version in row.versions
-    )
+    numbers = {version.number: version.number + step for version in row.versions}
+    *earlier, current = history.renumbered(row.versions, numbers, draft.revision)
+    tags.check_name_is_free(state, group, name, current, command.actor, actor)
     state.removed_files.drop(group, key)
     history.mark_name_used(state, group, name)
     for version in earlier:
@@ -106,7 +105,7 @@ def purge_file(state: State, command: PurgeFile, draft: Draft) -> None:
     # Any member can remove a decoy with the same name, so the admin must choose.
     if others and command.file_id is None:
         raise RuleError(Error.REMOVED_FILE_AMBIGUOUS, group=group, name=command.name)
-    last_version = replace(row.versions[-1], message="")
+    last_version = replace(row.versions[-1], message="", tags=())
     state.removed_files.put(group, key, replace(row, versions=(last_version,), is_purged=True))
     emit_replicas_changed(draft, group)
     log_action(state, draft, group, command.at_ms, command.actor, "purge_file", name=command.name)

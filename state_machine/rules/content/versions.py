@@ -9,6 +9,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from state_machine import limits
+from state_machine.cluster_version import CLUSTER_VERSION_1_3
 from state_machine.commands import (
     PublishVersion,
     RemoveVersion,
@@ -27,7 +28,7 @@ from state_machine.schema.names import message_error
 from state_machine.state.rows import File, Member, swarm_key
 from state_machine.state.state import State
 
-from . import files, history, lineage_gaps
+from . import files, history, lineage_gaps, tags
 
 
 @rule
@@ -44,7 +45,11 @@ def publish_version(state: State, command: PublishVersion, draft: Draft) -> Any:
     successor = next_lineage(timeline, head, [head] if head else [])
     claimed = command.lineage or successor
     includes_more = claimed != successor and next_lineage(timeline, head, [successor, claimed]) != successor
-    if before is not None and _is_duplicate(new, before) and not includes_more:
+    if (
+        before is not None
+        and _is_duplicate(new, before)
+        and not (includes_more or _labels(state, new, before))
+    ):
         return {"file": files.file_document(state, group, name, before)}
     if before is not None:
         _check_replace(state, command, before, actor)
@@ -52,6 +57,7 @@ def publish_version(state: State, command: PublishVersion, draft: Draft) -> Any:
         raise RuleError(Error.FILE_GONE, group=group, name=name)
     else:
         files.check_file_count(state, group, command.actor, actor)
+        tags.check_name_is_free(state, group, name, new, command.actor, actor)
 
     if claimed.stamp != successor.stamp:
         raise RuleError(Error.WRONG_STAMP, name=name)
@@ -80,6 +86,12 @@ def _is_duplicate(version: File, current: File) -> bool:
     return fields(version) == fields(current)
 
 
+def _labels(state: State, version: File, current: File) -> bool:
+    """Return whether a version gives a message to the content of an automatic one, which may soon be pruned."""
+    is_label = bool(version.message) and current.is_automatic and not version.is_automatic
+    return is_label and state.cluster_version >= CLUSTER_VERSION_1_3
+
+
 def _check_message(message: str) -> None:
     if message_error(message):
         raise RuleError(Error.INVALID_MESSAGE, message=message)
@@ -87,7 +99,7 @@ def _check_message(message: str) -> None:
 
 def _check_replace(state: State, command: PublishVersion, before: File, actor: Member) -> None:
     group, name = command.group, command.name
-    may_replace = _may_replace(state, group, before, command.actor, actor)
+    may_replace = files.may_replace(state, group, before, command.actor, actor)
     if not command.replace and not command.parent_id:
         raise RuleError(
             Error.FILE_EXISTS, group=group, name=name, author=before.shared_by, may_replace=may_replace
@@ -102,26 +114,12 @@ def _check_replace(state: State, command: PublishVersion, before: File, actor: M
         raise RuleError(Error.WRONG_STAMP, name=name)
 
 
-def _may_replace(state: State, group: str, file: File, user: str, member: Member) -> bool:
-    group_editors = state.groups[group].settings.editors
-    return "all" in (file.editors, group_editors) or _is_maintainer(file, user, member)
-
-
 def require_editor(state: State, group: str, name: str, user: str, member: Member) -> File:
     """Return the current version of a file. Raises `RuleError` unless the user may replace it."""
     current = files.find_file(state, group, name)
-    if not _may_replace(state, group, current, user, member):
+    if not files.may_replace(state, group, current, user, member):
         raise RuleError(Error.CANNOT_REPLACE_FILE, group=group, name=name, owner=current.owner)
     return current
-
-
-def _is_maintainer(file: File, user: str, member: Member) -> bool:
-    """Return whether the user is the file's owner, an admin or an access key.
-
-    A key with write access may replace any file, so that a rotated key can continue the files of its
-    predecessor.
-    """
-    return files.is_owner_or_admin(file, user, member) or member.is_key
 
 
 def _linear_since(lineage: Lineage, head: File | None) -> int:
@@ -157,7 +155,7 @@ def _add_version(
         view = files.put_current_version(state, group, name, new)
         draft.emit("file.published", files.file_event_path(group, name), view)
         return view
-    manages = _is_maintainer(before, new.shared_by, actor)
+    manages = files.is_maintainer(before, new.shared_by, actor)
     # A change of kind displaces the whole working copy on every syncing device, which goes beyond editing.
     if new.kind != before.kind and not manages:
         raise RuleError(Error.CANNOT_CHANGE_KIND, name=name, owner=before.owner)
@@ -176,8 +174,10 @@ def _add_version(
         editors_revision=before.editors_revision,
         withdrawn_revision=before.withdrawn_revision,
         evicted_until_ms=max(before.evicted_until_ms, evicted_until_ms),
+        tags=before.tags,
+        tags_revision=before.tags_revision,
     )
-    state.put_version(group, name, before)
+    state.put_version(group, name, replace(before, tags=()))
     view = files.put_current_version(state, group, name, new)
     removed = {
         "pruned_version_ids": [version.revision for version in pruned],
@@ -194,7 +194,7 @@ def revert_file(state: State, command: RevertFile, draft: Draft) -> Any:
     actor = require_writer(state, group, command.actor)
     _check_message(command.message)
     current = files.find_file(state, group, name)
-    if not _may_replace(state, group, current, command.actor, actor):
+    if not files.may_replace(state, group, current, command.actor, actor):
         raise RuleError(Error.CANNOT_REVERT_FILE, group=group, name=name, owner=current.owner)
     version = files.find_version(state, group, name, command.version)
     if _is_duplicate(version, current):
@@ -241,7 +241,7 @@ def remove_as_member(state: State, command: RemoveVersion | WithdrawContent, dra
             name=name,
             version=version.number,
             may_remove=files.is_owner_or_admin(current, command.actor, actor),
-            may_replace=_may_replace(state, group, current, command.actor, actor),
+            may_replace=files.may_replace(state, group, current, command.actor, actor),
         )
     files.reserve_revocations(state, group, command.actor, actor, 1)
     unlist(
@@ -256,9 +256,11 @@ def remove_as_member(state: State, command: RemoveVersion | WithdrawContent, dra
 def unlist(
     state: State, draft: Draft, group: str, name: str, version: File, charged_to: str, token_expiry_ms: int
 ) -> None:
-    """Remove an earlier version from the history, and revoke the tokens for it."""
+    """Remove an earlier version from the history with its tags, and revoke the tokens for it."""
     unlisted = history.remove_from_history(state, group, name, [version])
-    current = replace(state.files.rows(group)[name], withdrawn_revision=draft.revision)
+    current = state.files.rows(group)[name]
+    other_tags = tuple(tag for tag in current.tags if tag.number != version.number)
+    current = replace(current, withdrawn_revision=draft.revision, tags=other_tags)
     value = {
         "file": files.put_current_version(state, group, name, current),
         "version_id": version.revision,
@@ -284,12 +286,12 @@ def rename_file(state: State, command: RenameFile, draft: Draft) -> Any:
         files.require_owner_or_admin(name, current, command.actor, actor)
     if state.files.get(group, new_name) is not None:
         raise RuleError(Error.FILE_NAME_TAKEN, group=group, name=new_name)
+    tags.check_name_is_free(state, group, new_name, current, command.actor, actor)
 
     number = number_floor = history.last_version_number(state, group, new_name)
-    renumbered = []
-    for version in state.history(group, name):
-        number = max(number + 1, version.number)
-        renumbered.append(replace(version, number=number, renamed_revision=draft.revision))
+    listed = state.history(group, name)
+    numbers = {version.number: (number := max(number + 1, version.number)) for version in listed}
+    renumbered = history.renumbered(listed, numbers, draft.revision)
     state.move_file(group, name, new_name, renumbered)
     history.mark_name_used(state, group, new_name)
     history.mark_name_unused(state, group, name, current.number)

@@ -22,6 +22,7 @@ from trimaran.system.files import enlarge_pipe, file_status
 from trimaran.values import Source, classify_source
 from trimaran_cli.client import CommandClient
 from trimaran_cli.commands.common.discovery import NO_DISCOVERY_OPTIONS, DiscoveryOptions
+from trimaran_cli.commands.common.versions import At, version_at
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.output import Output
 from trimaran_cli.progress import ProgressDisplay
@@ -36,6 +37,7 @@ _ESCAPED = {
 
 def cat(
     *shared: Annotated[str, Parameter(name="GROUP/NAME", required=True)],
+    at: At = None,
     discovery: DiscoveryOptions = NO_DISCOVERY_OPTIONS,
     common: CommonOptions = DEFAULTS,
 ) -> None:
@@ -53,6 +55,7 @@ def cat(
     Args:
         shared: One or more shared files. GROUP/NAME@3 is a version, and GROUP/FOLDER/PATH a file in a folder. Or a link from `trimaran send`.
     """
+    shared = tuple(version_at(common, name, at) for name in shared)
     # In a pipeline, a progress bar would interfere with programs such as `less` that write to the terminal.
     is_to_file = stat.S_ISREG(file_status(sys.stdout.fileno()).st_mode)
     write_to_stdout(common.client, shared, discovery.to_discovery, has_bar=is_to_file and not common.quiet)

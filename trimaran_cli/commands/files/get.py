@@ -26,6 +26,7 @@ from trimaran.values import (
 from trimaran_cli.client import CommandClient, release_daemon
 from trimaran_cli.commands.common.arguments import DownloadLimit, LocalPath, Patterns, check_name
 from trimaran_cli.commands.common.discovery import NO_DISCOVERY_OPTIONS, DiscoveryOptions
+from trimaran_cli.commands.common.versions import At, version_at
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.output import Output, peer_label
 from trimaran_cli.progress import ProgressDisplay
@@ -39,6 +40,7 @@ def get(
     *shared: Annotated[str, Parameter(name="GROUP/NAME", required=True)],
     output: Annotated[LocalPath, Parameter(alias="-o", metavar="DIR")] = Path(),
     group: Annotated[str | None, Parameter(alias="-g", validator=check_name)] = None,
+    at: At = None,
     include: Patterns = (),
     limit_download: DownloadLimit = "",
     seed: bool = False,
@@ -71,7 +73,7 @@ def get(
         include: Download only these files of a folder, as in a .gitignore. May be repeated.
         seed: Keep seeding afterwards: until `stop`, or for a send link until Ctrl-C.
         replace: Update an existing copy. Local changes go to the trash.
-        checksum: Print the SHA-256 of the whole file, too.
+        checksum: Print the SHA-256 of each file, too.
     """
     out = common.output
     rate = parse_rate(limit_download) if limit_download else None
@@ -87,7 +89,9 @@ def get(
             f"“{shared[-1]}” does not name a shared file.",
             f"To download into that folder: {command_line('get', *shared[:-1], output=shared[-1])}",
         )
-    client = common.client
+    if source is not Source.IN_GROUP:
+        _reject_options("a link", {"--at": at})
+    client, shared = common.client, tuple(version_at(common, name, at) for name in shared)
     if output == STDOUT:
         _reject_options(
             "`-o -`",

@@ -1,19 +1,18 @@
 from __future__ import annotations
 
-import os
-from pathlib import Path
 from typing import Annotated
 
-from cyclopts import Parameter
+from cyclopts import Parameter, validators
 
 from trimaran.client import Client
-from trimaran.errors import DeniedError, Exit, NotFoundError, UsageError, usage_error
+from trimaran.errors import Exit, NotFoundError, usage_error
 from trimaran.formatting import format_names, format_size, format_time
 from trimaran.hints import command_line
 from trimaran.reports import Difference, Withdrawal
 from trimaran.values import parse_path_in_group, parse_shared_name, split_version
-from trimaran_cli.commands.common.arguments import SharedName, SharedPath, Yes
+from trimaran_cli.commands.common.arguments import NonEmpty, SharedName, SharedPath, Yes
 from trimaran_cli.commands.common.prompts import confirm
+from trimaran_cli.commands.common.versions import At, from_local_path, version_at
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.output import Output
 from trimaran_cli.progress import progress_notes
@@ -28,32 +27,41 @@ Orphaned = Annotated[
 ]
 
 
-def log(shared: SharedPath, /, *, common: CommonOptions = DEFAULTS) -> None:
+def log(
+    shared: SharedPath,
+    /,
+    *,
+    count: Annotated[
+        int | None, Parameter(alias="-n", metavar="N", validator=validators.Number(gte=1))
+    ] = None,
+    since: Annotated[NonEmpty | None, Parameter(metavar="TIME")] = None,
+    common: CommonOptions = DEFAULTS,
+) -> None:
     """List the versions of a share or of one file, oldest first.
 
     AVAILABLE says whether a version can be restored now. With "maybe", online devices have parts of it.
 
-    A version that was shared by hand stays for at least 30 days after it was replaced. In a synced folder, so do each
-    file's last three earlier states, and its state before a deletion. Other saves are pruned to one per hour, and after
-    a day to one per day.
+    A tagged version is never pruned. One that was shared by hand stays for at least 30 days after it was replaced. In a
+    synced folder, so do each file's last three earlier states, and its state before a deletion. Other saves are pruned
+    to one per hour, and after a day to one per day.
 
     For example:
 
-        trimaran log crew/model
-        trimaran log crew/campaign/brief.odt
+        trimaran log crew/model -n 5
+        trimaran log crew/campaign/brief.odt --since yesterday
 
     Args:
-        shared: A share, or GROUP/NAME/PATH for one file or directory in it.
+        shared: A share, GROUP/NAME/PATH for one file or directory in it, or a path in a synced folder.
+        count: List only this many of the newest.
+        since: List only those from this time on, like 2027-01-05 or '3 hours ago'.
     """
-    try:
-        history = common.client.log(shared)
-    except (UsageError, NotFoundError, DeniedError) as error:
-        if name := _shared_name_of(common.client, Path(shared)):
-            error.hint = f"For the synced file at this path: {command_line('log', name)}"
-        raise
+    shared = from_local_path(common, shared)
+    history = common.client.log(shared, count=count, since=since)
+    has_tags = any(change.tags for change in history.changes)
     rows = [
         (
             change.version,
+            *([", ".join(change.tags)] if has_tags else []),
             format_time(change.shared_at),
             "" if change.is_deleted else format_size(change.size_bytes),
             "" if change.is_deleted else change.available,
@@ -63,23 +71,19 @@ def log(shared: SharedPath, /, *, common: CommonOptions = DEFAULTS) -> None:
         )
         for change in history.changes
     ]
-    columns = ("VERSION", "WHEN", "SIZE", "AVAILABLE", "COPIES", "CHANGE", "MESSAGE")
-    common.output.result_table(
-        history.changes, columns, rows, empty=f"{shared} has no versions. Check the spelling of the path."
+    columns = (
+        "VERSION",
+        *(["TAGS"] if has_tags else []),
+        "WHEN",
+        "SIZE",
+        "AVAILABLE",
+        "COPIES",
+        "CHANGE",
+        "MESSAGE",
     )
+    empty = " since then." if since else ". Check the spelling of the path."
+    common.output.result_table(history.changes, columns, rows, empty=f"{shared} has no versions{empty}")
     common.output.note(*history.warnings)
-
-
-def _shared_name_of(client: Client, path: Path) -> str | None:
-    """Return the GROUP/NAME/PATH of an existing local path, or None if it is in no synced folder."""
-    if not os.path.exists(path):
-        return None
-    path = path.resolve()
-    innermost_first = sorted(client.sync.list(), key=lambda folder: len(folder.folder), reverse=True)
-    for folder in innermost_first:
-        if path.is_relative_to(folder.folder):
-            return Path(folder.group, folder.name, path.relative_to(folder.folder)).as_posix()
-    return None
 
 
 def diff(
@@ -87,6 +91,7 @@ def diff(
     other: Annotated[str | None, Parameter(name="GROUP/NAME@M")] = None,
     /,
     *,
+    at: At = None,
     common: CommonOptions = DEFAULTS,
 ) -> None:
     """List the files that differ between two versions.
@@ -96,13 +101,15 @@ def diff(
     For example:
 
         trimaran diff crew/model@2
-        trimaran diff crew/model@2 crew/model@5
+        trimaran diff crew/model@v1.0 crew/model@5
+        trimaran diff crew/campaign/photos --at yesterday
 
     Args:
-        shared: The earlier version.
+        shared: The earlier version. A /PATH may follow. Or a path in a synced folder, with @N or --at.
         other: The later version. Defaults to the current one.
     """
-    found = common.client.diff(shared, other)
+    shared = version_at(common, from_local_path(common, shared), at)
+    found = common.client.diff(shared, other and from_local_path(common, other))
     rows = [
         (
             change.change,
@@ -230,6 +237,7 @@ def restore(
     /,
     *,
     previous: bool = False,
+    at: At = None,
     deleted_in: Annotated[str, Parameter(metavar="N")] = "",
     message: Annotated[str, Parameter(alias="-m")] = "",
     file_id: FileId = None,
@@ -263,12 +271,12 @@ def restore(
         trimaran restore crew/dataset
 
     Args:
-        shared: A deleted share, NAME@N or NAME@N/PATH.
+        shared: A deleted share, NAME@N, NAME@N/PATH, or a path in a synced folder, which may end in @N.
         previous: Go back to the version before the current one.
         deleted_in: Bring back only the files that this version has deleted, or the versions N-M.
         message: With @N or --previous: one line for the history.
     """
-    out = common.output
+    out, shared = common.output, version_at(common, from_local_path(common, shared), at)
     if orphaned:
         confirm(
             f"They replace the current version, even if it is newer. Publish the orphaned versions of {shared}?",

@@ -5,18 +5,22 @@ Peers are the online devices in a swarm, whereas holders are all devices with a 
 
 from __future__ import annotations
 
+import re
 from contextlib import suppress
+from fnmatch import fnmatchcase
 from typing import Annotated
 
 from cyclopts import Parameter
+from pathspec import GitIgnoreSpec
 
 from trimaran.client import Client
-from trimaran.errors import TrimaranError, usage_error
+from trimaran.errors import NotFoundError, TrimaranError, usage_error
 from trimaran.formatting import format_count, format_size, format_time, format_user
 from trimaran.hints import command_line
-from trimaran.reports import CopyCount, Device, FileInfo
+from trimaran.reports import CopyCount, Device, Entry, FileInfo
 from trimaran.values import strip_scheme
 from trimaran_cli.commands.common.arguments import check_name
+from trimaran_cli.commands.common.versions import At, version_at
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.output import Output, abridged, peer_label
 
@@ -32,11 +36,16 @@ def ls(
     ] = None,
     /,
     *,
+    recursive: Annotated[bool, Parameter(alias="-R")] = False,
+    at: At = None,
     deleted: bool = False,
     peers: bool = False,
     common: CommonOptions = DEFAULTS,
 ) -> None:
     """List the shares of a group, or the files in a share.
+
+    At a terminal, a folder shows one level, with the total size of each subfolder. In a pipe and with `--json`, all its
+    files are listed. A quoted pattern, as in a .gitignore, selects shares by name, or files at any depth.
 
     COPIES counts the machines that have all of the current version, including offline ones.
     While no tracker is reachable, the list comes from this device's cache.
@@ -48,12 +57,14 @@ def ls(
 
         trimaran ls crew
         trimaran ls crew/dataset/train
+        trimaran ls 'crew/dataset/*.csv'
         trimaran ls crew/dataset --peers
         trimaran ls crew --deleted
         trimaran ls crew/dataset --deleted
 
     Args:
         path: GROUP, GROUP/NAME, or a folder within a share. Defaults to your only group.
+        recursive: List the files in all subfolders.
         deleted: List a group's deleted shares, or a share's deleted files.
         peers: Show which peers have the share GROUP/NAME.
     """
@@ -62,6 +73,10 @@ def ls(
     if peers and not is_share:
         raise usage_error(
             "--peers needs a share.", f"For example: {command_line('ls', 'GROUP/NAME', peers=True)}"
+        )
+    if at and (peers or deleted or not is_share):
+        raise usage_error(
+            "--at is for the files of a share.", f"For example: {command_line('ls', 'GROUP/NAME', at=at)}"
         )
     out, client = common.output, common.client
     path = path or client.only_group()
@@ -73,14 +88,41 @@ def ls(
         _list_deleted_files(client, out, path)
     elif deleted:
         _list_deleted(client, out, path)
-    elif is_share:
-        _list_files(client, out, path)
-    else:
+    elif not is_share:
         _list_shares(client, out, path)
+    else:
+        _list_path(common, path, at, recursive=recursive)
 
 
-def _list_shares(client: Client, out: Output, group: str) -> None:
-    shares = client.files.shares(group)
+def _list_path(common: CommonOptions, path: str, at: str | None, *, recursive: bool) -> None:
+    """List GROUP/NAME/PATH. What does not exist under its literal name may be a pattern."""
+    out, client = common.output, common.client
+    parts = path.split("/")
+    wild = next((index for index, part in enumerate(parts) if index and re.search(r"[*?\[]", part)), None)
+    try:
+        path = version_at(common, path, at)
+        top, pattern = client.files.stat(path), ""
+    except NotFoundError:
+        if wild is None or (wild == 1 and (at or len(parts) > 2)):
+            raise
+        if wild == 1:
+            _list_shares(client, out, parts[0], parts[1])
+            return
+        parts = path.split("/")  # It may have got a version.
+        top, pattern = client.files.stat("/".join(parts[:wild])), "/".join(parts[wild:])
+    if top.kind == "folder" and out.is_terminal and not (recursive or pattern):
+        entries = list(client.files.entries(top))
+    else:
+        entries = client.files.walk(top.shared)
+    prefix = f"{top.path}/" if top.path and top.kind == "folder" else ""
+    if pattern:
+        spec = GitIgnoreSpec.from_lines([pattern])
+        entries = [entry for entry in entries if spec.match_file(entry.path.removeprefix(prefix))]
+    _list_entries(out, top, entries, prefix, empty=f"{path} has no files.")
+
+
+def _list_shares(client: Client, out: Output, group: str, pattern: str = "*") -> None:
+    shares = [share for share in client.files.shares(group) if fnmatchcase(share.name, pattern)]
     hint = f" To share one: {command_line('share', 'PATH', group=group)}"
     with suppress(TrimaranError):
         if not shares and not out.json and client.members.list(group).role == "reader":
@@ -90,30 +132,46 @@ def _list_shares(client: Client, out: Output, group: str) -> None:
             share.name,
             share.kind,
             format_size(share.size_bytes),
-            share.pieces,
-            share.seeders,
-            share.leechers,
+            share.version,
+            format_time(share.shared_at),
             format_copies(share.copies),
             format_user(share.shared_by),
         )
         for share in shares
     ]
-    columns = ("NAME", "KIND", "SIZE", "PIECES", "SEEDERS", "LEECHERS", "COPIES", "SHARED BY")
-    out.result_table(shares, columns, rows, empty=f"{group} has no files yet.{hint}")
+    columns = ("NAME", "KIND", "SIZE", "VERSION", "MODIFIED", "COPIES", "SHARED BY")
+    empty = (
+        f"{group} has no files yet.{hint}" if pattern == "*" else f"No share of {group} matches {pattern}."
+    )
+    out.result_table(shares, columns, rows, empty=empty)
     _note_if_cached(out, shares[0].as_of if shares else None)
 
 
-def _list_files(client: Client, out: Output, path: str) -> None:
-    files = [(entry.path or entry.name, entry.size_bytes) for entry in client.files.walk(path)]
-    out.result_table(
-        [{"path": name, "size_bytes": size_bytes} for name, size_bytes in files],
-        ("SIZE", "NAME"),
-        [(format_size(size_bytes), name) for name, size_bytes in files],
-        empty=f"{path} has no files.",
-    )
-    if files:
-        share = "/".join(path.split("/")[:2])
-        out.text_note(f"To download some of them: {command_line('get', f'{share}/PATH')}")
+def _list_entries(out: Output, top: Entry, entries: list[Entry], prefix: str, *, empty: str) -> None:
+    """Print the entries of a folder. Only at a terminal are their paths relative to it, and do they have dates."""
+    if not out.is_terminal:
+        files = [(entry.path or entry.name, entry.size_bytes) for entry in entries]
+        out.result_table(
+            [{"path": name, "size_bytes": size_bytes} for name, size_bytes in files],
+            ("SIZE", "NAME"),
+            ((format_size(size_bytes), name) for name, size_bytes in files),
+            empty=empty,
+        )
+        return
+    rows = [
+        (
+            format_size(entry.size_bytes),
+            format_time(entry.modified_at),
+            (entry.path.removeprefix(prefix) or entry.name)
+            + {"file": "", "folder": "/", "link": f" -> {entry.target}"}[entry.kind],
+        )
+        for entry in entries
+    ]
+    out.table(("SIZE", "MODIFIED", "NAME"), rows, empty=empty)
+    if entries:
+        total = format_size(sum(entry.size_bytes for entry in entries))
+        download = command_line("get", f"{top.group}/{top.name}@{top.version}/PATH")
+        out.note(f"{total} in version {top.version}. To download some of it: {download}")
 
 
 def _list_deleted(client: Client, out: Output, group: str) -> None:
