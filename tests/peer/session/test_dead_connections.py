@@ -84,7 +84,8 @@ async def test_no_old_connection_to_a_tracker_is_used_after_sleep(
     proxy.target = devices.trackers[0].url
     ada = await devices.add("ada", trackers=(proxy.url,), timings=QUIET)
     agent = ada.internals.engine.agent
-    await asyncio.gather(*(agent.client.list_signing_keys() for _ in range(8)))
+    while len(proxy.open) < 8:  # A request may reuse the connection of one that has finished.
+        await asyncio.gather(*(agent.client.list_signing_keys() for _ in range(8)))
     announcements: list[object] = []
     agent.announcer.on_announced = announcements.append
     proxy.drop_connections()
