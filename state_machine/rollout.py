@@ -21,7 +21,7 @@ from .copies import CopyCounter
 from .rules.content.files import find_file
 from .rules.devices.access_keys import evictable_peers, eviction_candidates
 from .schema.invites import KeyGrant
-from .schema.sync_reports import SyncStatus
+from .schema.sync_reports import PRECEDENCE, SyncStatus
 from .state.rows import File, swarm_key
 from .state.state import State
 
@@ -40,6 +40,7 @@ def summarize(
     version: File,
     *,
     key: str,
+    tag: str = "",
     now_ms: int,
     is_locked_out: Callable[[str], bool],
 ) -> Rollout:
@@ -53,7 +54,7 @@ def summarize(
     expired = {
         row.key_user for row in state.invites_in_scope(KeyGrant, group).values() if row.has_expired(now_ms)
     }
-    for peer_id, sync_status, reason in sync_statuses(state, group, name, version, key):
+    for peer_id, sync_status, reason in sync_statuses(state, group, name, version, key, tag):
         if sync_status != "unwanted" and copy_counter.peer(peer_id).user in expired:
             sync_status, reason = "failed", _KEY_EXPIRED
         is_long_off = sync_status == "offline" and copy_counter.offline_ms(peer_id) >= LONG_OFF_MS
@@ -66,6 +67,7 @@ def summarize(
         group=group,
         name=name,
         key=key,
+        tag=tag,
         version=version.number,
         current_version=find_file(state, group, name).number,
         done=counts["done"],
@@ -105,9 +107,17 @@ def is_list_full(state: State, group: str, key: str = "") -> bool:
 
 
 def sync_statuses(
-    state: State, group: str, name: str, version: File, key: str = ""
+    state: State, group: str, name: str, version: File, key: str = "", tag: str = ""
 ) -> Iterator[tuple[str, SyncStatus | Literal["offline"], str]]:
-    """Yield (peer id, sync status, reason) for each syncing device, or only for those of the access key `key`."""
+    """Yield (peer id, sync status, reason) for each syncing device, or only for those of the access key `key`.
+
+    With `tag`, only the mirrors that follow it want the version.
+    """
+    tags = {
+        row.name: row.revision
+        for row in find_file(state, group, name).tags
+        if (row.name == tag if tag else row.number >= version.number)
+    }
     versions = [listed for listed in state.history(group, name) if listed.number >= version.number]
     revisions = [max(listed.revision, listed.renamed_revision or 0) for listed in versions]
     members: Collection[str] = state.members.rows(group).keys()
@@ -116,14 +126,30 @@ def sync_statuses(
     for peer_id, device in state.sync_reports.rows(group).items():
         if (peer := state.peers.get(peer_id)) is None or peer.user not in members:
             continue  # The device is filtered out, or its access key was revoked.
+        report = device.report
+        statuses: list[tuple[SyncStatus, str]] = [
+            (note.sync_status, note.reason) if report.seen_revision >= tags[note.tag] else ("fetching", "")
+            for note in report.notes
+            if note.name == name and note.tag in tags
+        ]
+        if tag and not statuses:
+            yield peer_id, "unwanted", "it does not follow the tag"
+            continue
         if peer_id not in state.leases:
             yield peer_id, "offline", ""
-        elif seen := bisect_right(revisions, device.report.seen_revision):
-            latest = versions[seen - 1]
-            swarm_entry = state.swarm_entry(swarm_key(group, name, latest.manifest_id), peer_id)
-            is_part = device.report.has_patterns and latest.kind == "folder"
-            is_held = swarm_entry is not None and (swarm_entry.complete or is_part)
-            sync_status, reason = device.report.status_of(name, latest.first_revision, is_held=is_held)
-            yield peer_id, sync_status, reason
-        else:
-            yield peer_id, "fetching", ""
+            continue
+        if not tag:
+            seen = bisect_right(revisions, report.seen_revision)
+            statuses.append(
+                _status(state, group, name, peer_id, versions[seen - 1]) if seen else ("fetching", "")
+            )
+        yield peer_id, *min(statuses, key=lambda pair: PRECEDENCE.index(pair[0]))
+
+
+def _status(state: State, group: str, name: str, peer_id: str, latest: File) -> tuple[SyncStatus, str]:
+    """Return what a device has reported about the latest version that it has seen."""
+    report = state.sync_reports.rows(group)[peer_id].report
+    swarm_entry = state.swarm_entry(swarm_key(group, name, latest.manifest_id), peer_id)
+    is_part = report.has_patterns and latest.kind == "folder"
+    is_held = swarm_entry is not None and (swarm_entry.complete or is_part)
+    return report.status_of(name, latest.first_revision, is_held=is_held)

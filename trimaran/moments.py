@@ -25,7 +25,7 @@ def parse_moment(given: str | datetime, *, to_end: bool = False) -> datetime:
     moment, period = _only_reading(text)
     if period == "day":
         return datetime.combine(moment, time.max if to_end else time.min, moment.tzinfo)
-    if moment.tzinfo is None and moment.timestamp() != moment.replace(fold=1).timestamp():
+    if not moment.microsecond and moment.timestamp() != moment.replace(fold=1).timestamp():
         raise _ambiguous(text, "the clocks were changed then")
     if to_end and not moment.microsecond:
         has_seconds = moment.second or re.search(r"\d:\d\d:\d\d", text)
@@ -37,7 +37,13 @@ def _only_reading(text: str) -> tuple[datetime, str]:
     """Return the moment that a text means in every country, and whether it names a "day" or a "time"."""
     from dateparser.date import DateDataParser  # noqa: PLC0415 - the import takes 0.15 s
 
-    settings = {"PREFER_DATES_FROM": "past", "RETURN_TIME_AS_PERIOD": True, "RELATIVE_BASE": datetime.now()}  # noqa: DTZ005
+    settings = {
+        "PARSERS": ["relative-time", "absolute-time"],
+        "PREFER_DATES_FROM": "past",
+        "RETURN_TIME_AS_PERIOD": True,
+        "RELATIVE_BASE": datetime.now(),  # noqa: DTZ005
+        "TIMEZONE": "UTC",  # A time without a zone stays naive. The default fails for a POSIX value of TZ.
+    }
     readings = set()
     for order in ("DMY", "MDY", "YMD") if len(text) <= _CHARS_MAX else ():
         found = DateDataParser(["en"], settings=settings | {"DATE_ORDER": order}).get_date_data(text)
@@ -50,7 +56,7 @@ def _only_reading(text: str) -> tuple[datetime, str]:
         raise _ambiguous(text, "its numbers can be read in several ways")
     if period in ("month", "year"):
         raise _ambiguous(text, "it names no day")
-    if not (moment.tzname() or "UTC").startswith(("UTC", "GMT", "Z")):
+    if moment.tzinfo and not re.search(r"(\dz|utc|gmt|[+-][\d:]+)$", text, re.IGNORECASE):
         raise _ambiguous(text, "several time zones can have the same abbreviation")
     return moment, period
 

@@ -127,7 +127,7 @@ class SyncReportResponse(ApiResponse):
     allows_keys=True,
     retry="safe",
     counts_as_change=True,
-    body_bytes_max=64 << 10,
+    body_bytes_max=192 << 10,
 )
 class PutSyncReport(Command, Operation[SyncReportResponse], tag="sync_report.put"):
     """Report a device's sync status for a group.

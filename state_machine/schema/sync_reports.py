@@ -6,14 +6,18 @@ Requests, log entries and snapshots all contain these types, so a new field need
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Literal
+from typing import Annotated, Literal
 
-from msgspec import Struct
+from msgspec import Meta, Struct
+
+from state_machine.limits import TAG_CHARS_MAX
 
 from .fields import FileName, Message, Revision
 
 # "unwanted" means that the device does not sync the file.
 SyncStatus = Literal["done", "fetching", "failed", "unwanted"]
+# If several folders of a device sync one file, the status that comes first here counts.
+PRECEDENCE: tuple[SyncStatus, ...] = ("failed", "fetching", "done", "unwanted")
 
 
 class SyncNote(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True, gc=False):
@@ -22,6 +26,9 @@ class SyncNote(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=Tr
     name: FileName
     sync_status: SyncStatus
     reason: Message = ""  # A reason to show to users, such as an error message.
+    tag: Annotated[str, Meta(max_length=TAG_CHARS_MAX)] = (
+        ""  # If set, the note is about a mirror that follows this tag.
+    )
 
 
 class SyncSpan(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True, gc=False):
@@ -50,7 +57,7 @@ class SyncReport(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=
     def status_of(self, name: str, file_id: int, *, is_held: bool) -> tuple[SyncStatus, str]:
         """Return the status of a file and its reason. `is_held` says whether the peer has announced the file."""
         for note in self.notes:
-            if note.name == name:
+            if note.name == name and not note.tag:
                 return note.sync_status, note.reason
         for span in self.spans:
             if span.first_file_id <= file_id <= span.last_file_id:

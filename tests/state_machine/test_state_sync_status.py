@@ -33,6 +33,25 @@ def fleet() -> Mirrors:
     return Mirrors()
 
 
+def test_a_mirror_of_a_tag_counts_only_for_the_version_that_the_tag_names(fleet: Mirrors) -> None:
+    def followers() -> list[str]:
+        version = fleet.state.version("g", "f", 1)
+        return [status for _, status, _ in sync_statuses(fleet.state, "g", "f", version, tag="stable")]
+
+    notes = SyncNote("f", "unwanted"), SyncNote("f", "done", tag="stable")
+    fleet.replace(M1)
+    fleet.ok(c.SetTag("g", "f", "stable", 2, 0, "mem"))
+    fleet.ok(fleet.put("two", *notes))
+    assert (fleet.stand(1), fleet.stand(2), followers()) == (["done"], ["done"], ["done"])
+    fleet.ok(c.SetTag("g", "f", "stable", 1, 2, "mem"))
+    assert (fleet.stand(2), followers()) == (["unwanted"], ["fetching"])
+    fleet.ok(fleet.put("two"))
+    assert followers() == ["unwanted"]
+    many = [SyncNote("f", "done", tag=f"t{index}") for index in range(limits.SYNC_TAG_NOTES_MAX + 1)]
+    fleet.ok(fleet.put("two", *many[1:]))
+    assert fleet.code(fleet.put("two", *many)) == Code.INVALID
+
+
 def test_done_needs_the_report_and_the_lease(fleet: Mirrors) -> None:
     fleet.ok(fleet.put("two"))
     assert fleet.stand(1) == ["done"], "there may be no room for its holding"

@@ -31,6 +31,7 @@ LINES = (
     ("trimaran share --excl", "--exclude"),
     ("trimaran share scr", "script"),
     ("trimaran get x -g cr", "crew"),
+    ("trimaran get crew/model@st", "stable"),
     ("trimaran get crew/x", "touch"),
 )
 
@@ -42,6 +43,7 @@ def ana(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Person]:
     try:
         ana.answer("start", "--name", "ana", "--base-port", str(free_base_port(1)))
         ana.answer("share", HOSTILE_NAME, "--group", "crew")
+        ana.answer("share", HOSTILE_NAME, "--name", "model", "--tag", "stable")
         yield ana
     finally:
         ana.run("stop")

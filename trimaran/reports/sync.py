@@ -102,6 +102,7 @@ class FolderOptions(FrozenStruct):
     busy_timeout_seconds: float = 60.0
     # The decisions about Git working trees: "skip-ignored", "share-ignored" or "sync", each for all trees or with ":TREE".
     git: tuple[str, ...] = ()
+    tag: str = ""  # A mirror has the version that this tag names, instead of the current one.
 
     def flags(self) -> list[str]:
         """Return the options that differ from their defaults, quoted for a shell, like "--quota=50G"."""
@@ -144,6 +145,7 @@ OPTION_FLAGS: Final = {
     "dereference": "dereference",
     "busy_timeout_seconds": "busy-timeout",
     "git": "git",
+    "tag": "tag",
 }
 
 
@@ -286,6 +288,7 @@ class Rollout(FrozenStruct):
     is_list_full: bool = False
     devices: list[DeviceSyncStatus]
     key: str = ""  # The access key whose devices were counted. Empty if all devices were.
+    tag: str = ""  # The tag whose mirrors were counted. Empty if all devices were.
 
     @property
     def key_phrase(self) -> str:
@@ -294,10 +297,13 @@ class Rollout(FrozenStruct):
     @property
     def sync_hint(self) -> str:
         """A hint for when no device syncs the share."""
+        add = command_line("sync add", self.group)
+        if self.tag:
+            add = command_line("sync add", f"{self.group}/{self.name}", "DIR", mode="mirror", tag=self.tag)
         check = "Check the name of the key. " if self.key else ""
         return (
             f"{check}Only synced folders and mirrors are listed, and no program that calls `cached_path`. "
-            f"On each device that should have it: {command_line('sync add', self.group)}"
+            f"On each device that should have it: {add}"
         )
 
     @property
@@ -311,10 +317,10 @@ class Rollout(FrozenStruct):
             parts = [f"no syncing device{self.key_phrase} needs it"]
         else:
             parts = [f"no syncing device{self.key_phrase}"]
-        counts["excluding it"] = self.unwanted
+        counts["not following the tag" if self.tag else "excluding it"] = self.unwanted
         parts += [f"{count} {label}" for label, count in counts.items() if count]
         summary = f"{self.group}/{self.name}@{self.version}: {', '.join(parts)}."
-        if self.current_version != self.version:
+        if self.current_version != self.version and not self.tag:
             summary += f" The current version is {self.current_version}."
         if self.is_list_full:
             summary += " Some devices may be missing, because the trackers' device limit is reached."

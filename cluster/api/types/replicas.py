@@ -151,3 +151,6 @@ class ShowRollout(Operation[RolloutResponse]):
     key_name: Annotated[str, Meta(description="Count only the devices of the access key with this name")] = (
         field(default="", name="key")
     )
+    tag: Annotated[
+        str, Meta(description="Count only the mirrors that follow this tag, which replaces `version`")
+    ] = ""

@@ -9,7 +9,8 @@ from cluster.service.request import Request
 from cluster.service.service import Service
 from state_machine import commands as c
 from state_machine import rollout
-from state_machine.rules.content.files import find_version
+from state_machine.errors import Error, RuleError
+from state_machine.rules.content.files import find_file, find_version
 
 
 @handler
@@ -26,8 +27,13 @@ async def put_sync_report(service: Service, request: Request, args: c.PutSyncRep
 @handler
 async def show_rollout(service: Service, request: Request, args: t.ShowRollout) -> t.RolloutResponse:
     state, group, name = service.state, args.group, args.name
+    tag = find_file(state, group, name).tag(args.tag)
+    if args.tag and tag is None:
+        raise RuleError(
+            Error.TAG_CHANGED, group=group, name=name, tag=args.tag[:100], version=0, is_new=False
+        )
     # Version 0 means the current version.
-    version = find_version(state, group, name, args.version or None)
+    version = find_version(state, group, name, tag.number if tag else args.version or None)
     service.row_rate.take(request, len(state.sync_reports.rows(group)) // COPIES_PER_ROW)
     summary = rollout.summarize(
         state,
@@ -36,6 +42,7 @@ async def show_rollout(service: Service, request: Request, args: t.ShowRollout) 
         name,
         version,
         key=args.key_name,
+        tag=args.tag,
         now_ms=service.wall_ms(),
         is_locked_out=service.key_peers.is_throttled,
     )

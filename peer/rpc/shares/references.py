@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 from cluster.api import types as t
 from peer.rpc.host import Host, handles
+from state_machine import limits
 from state_machine.schema.names import is_sha256, is_tag
 from trimaran import reports as r
 from trimaran.client import Client
@@ -49,6 +50,14 @@ async def resolve_reference(host: Host, group: str, typed: str) -> Reference:
     if await _find_head(host, group, typed) is not None:
         return Reference(typed, None)
     raise unknown_tag(head, suffix)
+
+
+def check_tag_syntax(tag: str) -> None:
+    if not is_tag(tag):
+        raise usage_error(
+            f"“{tag[:100]}” cannot be a tag.",
+            f"Use up to {limits.TAG_CHARS_MAX} ASCII letters, digits and ._+-, as in v1.0. A number alone would be a version.",
+        )
 
 
 def unknown_tag(head: t.FileView, tag: str) -> NotFoundError:

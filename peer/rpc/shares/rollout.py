@@ -13,14 +13,15 @@ import msgspec
 from cluster.api import types as t
 from peer.home.records import FolderConfig
 from peer.rpc.host import Count, Host, handles
+from peer.rpc.shares.references import resolve_reference
 from peer.rpc.shares.sync_wait import publish_saves
-from state_machine.schema.names import ACCESS_KEY_NAME_PATTERN
+from state_machine.schema.names import ACCESS_KEY_NAME_PATTERN, is_tag
 from trimaran import reports as r
 from trimaran.client import Client
 from trimaran.errors import ConflictError, NotFoundError, UnavailableError, UnfinishedError, usage_error
 from trimaran.formatting import format_names
 from trimaran.hints import command_line
-from trimaran.values import parse_shared_name, split_version
+from trimaran.values import parse_shared_name
 
 POLL_SECONDS: Final = 0.2  # The initial polling interval.
 POLL_SECONDS_MAX: Final = 2.0
@@ -47,14 +48,16 @@ async def rollout(
         raise usage_error("--expect requires --wait.", "Add: --wait")
     group, typed = parse_shared_name(shared)
     started_at = asyncio.get_running_loop().time()
-    name, version = split_version(typed)
-    report = await _ask(host, group, name, version, key)
+    name, version = await resolve_reference(host, group, typed)
+    suffix = typed.removeprefix(f"{name}@")
+    tag = suffix if version and is_tag(suffix) else ""
+    report = await _ask(host, group, name, version, key, tag)
     if not wait:
         return report
     if version is None and (folders := await _publishing_folders(host, group, name)):
         for warning in await publish_saves(await host.engine(), folders, timeout_seconds):
             on_note(warning)
-        report = await _ask(host, group, name, None, key)
+        report = await _ask(host, group, name, None, key, tag)
     pause_seconds, is_stale = POLL_SECONDS, False
     with suppress(TimeoutError):
         async with asyncio.timeout_at(None if timeout_seconds is None else started_at + timeout_seconds):
@@ -63,7 +66,7 @@ async def rollout(
                 pause_seconds = min(pause_seconds * 1.1, POLL_SECONDS_MAX)
                 await asyncio.sleep(pause_seconds)
                 try:
-                    report = await _ask(host, group, name, report.version, key)
+                    report = await _ask(host, group, name, report.version, key, tag)
                     is_stale = False
                 except UnavailableError:
                     is_stale = True
@@ -88,8 +91,8 @@ async def _publishing_folders(host: Host, group: str, name: str) -> list[FolderC
     return [folder for folder in (await host.engine()).sync.folders.matching(group, name) if folder.publishes]
 
 
-async def _ask(host: Host, group: str, name: str, version: int | None, key: str) -> r.Rollout:
-    return (await host.read(t.ShowRollout(group, name, version=version, key_name=key))).rollout
+async def _ask(host: Host, group: str, name: str, version: int | None, key: str, tag: str) -> r.Rollout:
+    return (await host.read(t.ShowRollout(group, name, version=version, key_name=key, tag=tag))).rollout
 
 
 def _has_ended(report: r.Rollout, expect: int) -> bool:
@@ -105,6 +108,8 @@ def _has_ended(report: r.Rollout, expect: int) -> bool:
         # The trackers count these devices, but do not list them.
         names += [""] * (report.failed - len(names))
         rollback = command_line("restore", f"{report.group}/{report.name}", previous=True)
+        if report.tag:
+            rollback = command_line("tag", f"{report.group}/{report.name}@N", report.tag, move=True)
         raise ConflictError(
             f"The rollout failed on {format_names(names)}. {report.summary}",
             code="rollout-failed",
@@ -138,5 +143,5 @@ def _details(report: r.Rollout) -> tuple[str, ...]:
 
 
 def _again(report: r.Rollout, *, wait: bool = False, expect: int = 0) -> str:
-    version = f"{report.group}/{report.name}@{report.version}"
+    version = f"{report.group}/{report.name}@{report.tag or report.version}"
     return command_line("rollout", version, key=report.key or None, wait=wait, expect=expect or None)

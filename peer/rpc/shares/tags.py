@@ -8,14 +8,13 @@ from cluster.api import types as t
 from peer.rpc.admin import groups
 from peer.rpc.host import Host, Seconds, handles
 from peer.rpc.shares import replica_wait
-from peer.rpc.shares.references import resolve_reference, tags_of, unknown_tag
+from peer.rpc.shares.references import check_tag_syntax, resolve_reference, tags_of, unknown_tag
 from peer.sharing.file_rights import FilePermissions
 from state_machine import commands as c
-from state_machine import limits
-from state_machine.schema.names import is_key_user, is_tag
+from state_machine.schema.names import is_key_user
 from trimaran import reports as r
 from trimaran.client import Client
-from trimaran.errors import ConflictError, DeniedError, NotFoundError, usage_error
+from trimaran.errors import ConflictError, DeniedError, NotFoundError
 from trimaran.formatting import add_replica_command
 from trimaran.hints import command_line
 from trimaran.structs import convert_struct
@@ -26,7 +25,7 @@ from trimaran.values import parse_shared_name
 async def set_tag(
     host: Host, shared: str, tag: str, move: bool, timeout_seconds: Seconds | None, on_progress: r.OnProgress
 ) -> r.TagResult:
-    _check_syntax(tag)
+    check_tag_syntax(tag)
     group, typed = parse_shared_name(shared)
     name, number = await resolve_reference(host, group, typed)
     engine, head = await host.engine(), (await host.read(t.ShowFile(group, name))).file
@@ -48,7 +47,7 @@ async def set_tag(
 
 @handles(Client.untag)
 async def delete_tag(host: Host, shared: str, tag: str) -> r.TagResult:
-    _check_syntax(tag)
+    check_tag_syntax(tag)
     group, typed = parse_shared_name(shared)
     name, number = await resolve_reference(host, group, typed)
     head = (await host.read(t.ShowFile(group, name))).file
@@ -86,7 +85,7 @@ async def check_new_tag(host: Host, group: str | None, name: str, tag: str) -> C
 
     If the current version has the tag, returns the error to raise unless the next one has the same content.
     """
-    _check_syntax(tag)
+    check_tag_syntax(tag)
     if group is None:
         return None
     try:
@@ -102,14 +101,6 @@ async def check_new_tag(host: Host, group: str | None, name: str, tag: str) -> C
     if is_key_user((await host.engine()).signed_in_as):
         await _require_replica(host, group)
     return None
-
-
-def _check_syntax(tag: str) -> None:
-    if not is_tag(tag):
-        raise usage_error(
-            f"“{tag[:100]}” cannot be a tag.",
-            f"Use up to {limits.TAG_CHARS_MAX} ASCII letters, digits and ._+-, as in v1.0. A number alone would be a version.",
-        )
 
 
 def _taken(head: t.FileView, tag: str) -> ConflictError:

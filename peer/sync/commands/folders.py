@@ -38,6 +38,7 @@ from peer.sync.state.live_copy import LiveCopy
 from peer.sync.state.local_state import LocalState
 from peer.sync.top_level.discovery import TopLevel
 from peer.tracker.agent import TrackerAgent
+from state_machine.limits import SYNC_TAG_NOTES_MAX
 from trimaran.errors import ConflictError, DeniedError, TrimaranError, UnfinishedError, usage_error
 from trimaran.formatting import format_names
 from trimaran.hints import command_line
@@ -100,11 +101,13 @@ class Folders:
         )
 
     def matching(self, group: str, name: str) -> list[FolderConfig]:
-        """Return the group folder for the name "", and otherwise the folders of a share, by its old or new name."""
+        """Return the group folder for the name "", and otherwise the folders of a share, by its old or new name, or NAME@TAG."""
 
         def has_name(folder: FolderConfig) -> bool:
             if not (folder.is_single_share and name):
                 return folder.name == name
+            if folder.tag and name == f"{folder.name}@{folder.tag}":
+                return True
             return name in (folder.name, *(live.name for live in self._copies.in_folder(folder)))
 
         return [
@@ -146,9 +149,18 @@ class Folders:
             )
         for command in (folder.command, folder.check):
             await asyncio.to_thread(check_command, command, path)
-        for other in self._copies.all_folders():
-            if other != moved_from:
-                self._check_against(folder, other)
+        others = [other for other in self._copies.all_folders() if other != moved_from]
+        for other in others:
+            self._check_against(folder, other)
+        followers = [
+            other
+            for other in others
+            if other.tag and other.group == folder.group and other.path != folder.path
+        ]
+        if folder.tag and len(followers) >= SYNC_TAG_NOTES_MAX:
+            raise usage_error(
+                f"At most {SYNC_TAG_NOTES_MAX} mirrors of a group can follow tags on one device."
+            )
 
     def _check_against(self, folder: FolderConfig, other: FolderConfig) -> None:
         """Reject a folder that can neither replace an existing one nor be synced alongside it."""

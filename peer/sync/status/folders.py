@@ -90,7 +90,8 @@ class FolderReports:
             if folder.is_single_share and not (folder.publishes and live.copy.share_id):
                 # The working copy is about to be bound to the share with this name, which must not count as
                 # unwanted.
-                head = view.by_name(folder.name) or head
+                named = view.by_name(folder.name)
+                head = view.followed(named.share_id, folder.tag) if named else head
             has_head = head is not None and has_version(live.copy, head) and live.copy.is_complete
             is_present = (
                 live.local.disk.presence is Presence.PRESENT and status.state is not SyncState.SKIPPED

@@ -32,7 +32,13 @@ from peer.home.saved_setting import SavedSetting
 from peer.home.state_db import StateDatabase
 from peer.settings import Timings
 from state_machine import limits
-from state_machine.schema.sync_reports import SyncNote, SyncReport, SyncSpan, SyncStatus, notes_bytes
+from state_machine.schema.sync_reports import (
+    SyncNote,
+    SyncReport,
+    SyncSpan,
+    SyncStatus,
+    notes_bytes,
+)
 from trimaran.formatting import printable
 from trimaran.network.backoff import backoff_seconds
 from trimaran.tasks import wait_for_event
@@ -83,6 +89,9 @@ class GroupSyncStatus(Struct, frozen=True):
     files: Mapping[str, ShareStatus]  # The status of each share, by name.
     has_patterns: bool = False  # Include or exclude patterns apply, so a partial folder may count as stored.
     failure: str = ""  # Why no share can be synced, or "". If it is set, every share is reported as failed.
+    tagged: Mapping[
+        tuple[str, str], ShareStatus
+    ] = {}  # The mirrors that follow a tag, by share name and tag.
 
     def report(self) -> SyncReport:
         """Encode the status as a report that is within the trackers' size limits.
@@ -90,8 +99,14 @@ class GroupSyncStatus(Struct, frozen=True):
         Notes go to the newest shares that are fetching or failed, and then to the newest unwanted shares.
         Spans and `others` cover the remaining shares.
         """
+        tag_notes = [
+            SyncNote(name, status.sync_status, _line(status.reason), tag)
+            for (name, tag), status in self.tagged.items()
+        ]
         if self.failure:
-            return SyncReport(seen_revision=self.seen_revision, others="failed", reason=_line(self.failure))
+            return SyncReport(
+                self.seen_revision, tuple(tag_notes), others="failed", reason=_line(self.failure)
+            )
         behind = [name for name, file in self.files.items() if file.sync_status in ("fetching", "failed")]
         unwanted = [name for name, file in self.files.items() if file.sync_status == "unwanted"]
         names = self._newest(behind, limits.SYNC_NOTES_MAX)
@@ -118,7 +133,7 @@ class GroupSyncStatus(Struct, frozen=True):
         ]
         return SyncReport(
             seen_revision=self.seen_revision,
-            notes=tuple(notes),
+            notes=(*tag_notes, *notes),
             others=others,
             reason="too many files to report this one" if others == "fetching" else "",
             has_patterns=self.has_patterns,
@@ -136,6 +151,8 @@ class GroupSyncStatus(Struct, frozen=True):
         `sent.seen_revision`. A new version with exactly that status therefore needs no report. Shares that
         exist only in `sent` are not compared, because they have been deleted or renamed.
         """
+        if self.tagged != sent.tagged:
+            return True
         # A failure covers all shares up to its revision, so only its text and that revision matter.
         if self.failure or sent.failure:
             return (self.failure, self.seen_revision) != (sent.failure, sent.seen_revision)

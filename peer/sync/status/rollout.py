@@ -22,7 +22,7 @@ from peer.sync.status.reporter import GroupSyncStatus, Reporter, ShareStatus
 from peer.sync.top_level.discovery import TopLevel
 from peer.tracker.agent import TrackerAgent
 from peer.tracker.group_view import GroupView
-from state_machine.schema.sync_reports import SyncStatus
+from state_machine.schema.sync_reports import PRECEDENCE, SyncStatus
 from trimaran.reports import SyncState
 from trimaran.tasks import wait_for_event
 
@@ -30,8 +30,6 @@ from trimaran.tasks import wait_for_event
 PAUSE_FACTOR: Final = 5
 # A reason to wait is first reported when it has lasted this many times `Timings.status_report_seconds`.
 DEBOUNCE_REPORTS: Final = 1.5
-# If several folders sync one share, the status that comes first here is reported.
-_PRECEDENCE: Final[tuple[SyncStatus, ...]] = ("failed", "fetching", "done", "unwanted")
 
 
 class DebouncedReason(Struct):
@@ -130,24 +128,38 @@ class Rollout:
             self._reporter.set_report(group, None)
             return
         if any(folder in self._top_level.unavailable for folder in folders):
-            self._reporter.set_report(group, GroupSyncStatus(view.revision, {}, failure=UNAVAILABLE_FOLDER))
+            failed = ShareStatus("", 0, "failed", UNAVAILABLE_FOLDER)
+            mirrors = {(folder.name, folder.tag): failed for folder in folders if folder.tag}
+            self._reporter.set_report(
+                group, GroupSyncStatus(view.revision, {}, failure=UNAVAILABLE_FOLDER, tagged=mirrors)
+            )
             return
 
-        found: dict[int, tuple[SyncStatus, str]] = {}
+        found: dict[tuple[int, str], ShareStatus] = {}  # By share id and tag.
         for folder in folders:
             for share in self._folder_reports.folder_shares(folder):
                 if (head := share.head) is not None:
-                    summary = self._summarize(folder, share)
-                    known = found.get(head.share_id, summary)
-                    found[head.share_id] = min(known, summary, key=lambda pair: _PRECEDENCE.index(pair[0]))
-        shares = {}
-        for head in view.shares.values():
-            sync_status, reason = found.get(head.share_id, ("unwanted", "it syncs other folders"))
-            if sync_status == "fetching":
-                reason = self._debounced_reason(group, head, reason, earlier_waits)
-            shares[head.name] = ShareStatus.from_file(head, sync_status, reason)
+                    sync_status, reason = self._summarize(folder, share)
+                    status = ShareStatus.from_file(head, sync_status, reason)
+                    known = found.get((head.share_id, folder.tag), status)
+                    found[head.share_id, folder.tag] = min(
+                        known, status, key=lambda status: PRECEDENCE.index(status.sync_status)
+                    )
+        for (share_id, tag), status in found.items():
+            if status.sync_status == "fetching" and (head := view.followed(share_id, tag)):
+                reason = self._debounced_reason(group, head, status.reason, earlier_waits)
+                found[share_id, tag] = status._replace(reason=reason)
+        tagged = {
+            (view.shares[share_id].name, tag): status for (share_id, tag), status in found.items() if tag
+        }
+        followed = {name: f"it follows the tag {tag}" for name, tag in tagged}
+        shares = {
+            head.name: found.get((head.share_id, ""))
+            or ShareStatus.from_file(head, "unwanted", followed.get(head.name, "it syncs other folders"))
+            for head in view.shares.values()
+        }
         has_patterns = any(folder.include or folder.exclude for folder in folders)
-        self._reporter.set_report(group, GroupSyncStatus(view.revision, shares, has_patterns))
+        self._reporter.set_report(group, GroupSyncStatus(view.revision, shares, has_patterns, tagged=tagged))
 
     def _summarize(self, folder: FolderConfig, share: FolderShare) -> tuple[SyncStatus, str]:
         """Map the local status of a share to the status and the reason that every member can read."""

@@ -197,7 +197,11 @@ def revert_file(state: State, command: RevertFile, draft: Draft) -> Any:
     if not files.may_replace(state, group, current, command.actor, actor):
         raise RuleError(Error.CANNOT_REVERT_FILE, group=group, name=name, owner=current.owner)
     version = files.find_version(state, group, name, command.version)
-    if _is_duplicate(version, current):
+    # After a restore of the cluster, only a new version tells devices to give up the later ones that they have kept.
+    is_restored = (
+        current.revision < state.timelines.era_revision and state.cluster_version >= CLUSTER_VERSION_1_3
+    )
+    if _is_duplicate(version, current) and not is_restored:
         return {"file": files.file_document(state, group, name, current)}
     # After a restore of the cluster, a peer's entries may be stale until it has announced everything again.
     if not any(

@@ -47,12 +47,13 @@ def put_sync_report(state: State, command: PutSyncReport, draft: Draft) -> bool:
 
 
 def _has_valid_notes(report: SyncReport) -> bool:
-    notes = report.notes
+    notes = [note for note in report.notes if not note.tag]
     return (
         len(notes) <= limits.SYNC_NOTES_MAX
         and notes_bytes((note.name, note.reason) for note in notes) <= limits.SYNC_NOTES_BYTES_MAX
+        and len(report.notes) - len(notes) <= limits.SYNC_TAG_NOTES_MAX
         and not message_error(report.reason)
-        and not any(name_error(note.name, "file name") or message_error(note.reason) for note in notes)
+        and not any(name_error(note.name, "file name") or message_error(note.reason) for note in report.notes)
     )
 
 

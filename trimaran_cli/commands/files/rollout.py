@@ -27,7 +27,7 @@ def rollout(
     """Show which syncing devices have a version.
 
     A device is done when it has this version or a later one, and its `--exec` command has succeeded. An offline device is never
-    done. Devices that need attention are listed first.
+    done. Devices that need attention are listed first. GROUP/NAME@TAG counts the mirrors that follow the tag.
 
     `--wait` exits with 0 when all devices are done, with 5 when one has failed and no other is downloading, and with 3 if no
     device syncs the group. It does not wait for devices that exclude the share or have been offline for an hour. If this
