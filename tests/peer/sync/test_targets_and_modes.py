@@ -9,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from testkit.files import arrives, names, read, write
-from testkit.peers.devices import Device, Devices, fails
+from testkit.peers.devices import Device, Devices, fails, fast
 from testkit.waiting import eventually, until
 from trimaran.reports import SyncState
 
@@ -121,7 +121,9 @@ async def test_a_two_way_group_folder_of_a_development_build_keeps_its_files(
 
 async def test_the_top_of_a_shared_folder_is_an_ordinary_directory(devices: Devices, tmp_path: Path) -> None:
     """Hidden entries and empty folders sync, and both a file's history and a concurrent edit follow a move."""
-    ana, ben, bens = await devices.add("ana"), await devices.add("ben"), tmp_path / "bens"
+    ana, bens = await devices.add("ana"), tmp_path / "bens"
+    # If Ben gave up on Ana's version as early as in other tests, he would publish his edit at the old path.
+    ben = await devices.add("ben", timings=fast(unavailable_seconds=60))
     anas = write(tmp_path / "anas", {".obsidian/app": "{}", "project/plan": "plan", "draft": "first"})
     (anas / "archive").mkdir()
     await ana.sync.add("boats/work", anas)
