@@ -37,7 +37,7 @@ RemovedFileId = Annotated[Number | None, Meta(description="Chooses among removed
 # A request may list every version of a history, including those of access keys.
 RedundantStamps = Annotated[
     tuple[Stamp, ...],
-    Meta(max_length=limits.HISTORY_PER_FILE_MAX + limits.KEY_HISTORY_PER_FILE_MAX + limits.TAGS_PER_FILE_MAX),
+    Meta(max_length=limits.HISTORY_PER_FILE_MAX + limits.KEY_HISTORY_PER_FILE_MAX),
 ]
 
 

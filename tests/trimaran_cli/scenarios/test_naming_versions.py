@@ -48,4 +48,4 @@ def test_log_diff_and_restore_take_a_path_in_a_synced_folder(ana: Person) -> Non
     assert [entry["is_deleted"] for entry in ana.answer("log", "work/docs/logo@2x.png")] == [False, True]
     assert ana.answer("log", str(work)) == ana.answer("log", "crew/project")
     ana.answer("restore", "./work/docs/brief", "--previous")
-    wait_until(lambda: (work / "docs/brief").read_text() == "first")
+    wait_until(lambda: (work / "docs/brief").read_text() == "first", 30, "the restored file")
