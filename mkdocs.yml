@@ -77,6 +77,7 @@ nav:
           - guides/web-ui.md
           - guides/sync.md
           - guides/share.md
+          - guides/versions.md
           - guides/replicas.md
           - guides/links.md
       - Manage your team:
