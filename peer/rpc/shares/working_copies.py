@@ -38,9 +38,9 @@ def partial_copies(host: Host) -> dict[str, dict[str, object]]:
 
 
 def _is_current_share(live: LiveCopy) -> bool:
-    """Return whether a working copy has or is receiving files of a share that still exists."""
-    copy = live.copy
-    return live.is_saved and bool(copy.base or copy.staging) and not copy.is_removed
+    """Return whether a working copy has or is receiving files of a share that still exists, and follows no tag."""
+    copy, follows_tag = live.copy, live.synced_folder is not None and live.synced_folder.tag
+    return live.is_saved and bool(copy.base or copy.staging) and not (copy.is_removed or follows_tag)
 
 
 def without_replica_rows(host: Host, rows: Sequence[Transfer]) -> list[Transfer]:

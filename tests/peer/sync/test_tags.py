@@ -114,6 +114,7 @@ async def test_a_mirror_follows_a_tag_forwards_and_backwards(
     await publish(ana, tmp_path / "model", "three")
     assert (await ana.rollout("boats/model")).done == 0
     await deploy(3, "three")
+    await fails("already-synced", server.get("boats/model@2", deployed.parent, replace=True))
     await server.restart()
     for shared in ("boats/model@stable", "boats/model"):
         assert (await server.sync.add(shared, deployed)).tag == "stable"
