@@ -152,9 +152,9 @@ class WorkingCopies:
             raise ConflictError(message, code="in-replica", hint="Use another folder.")
 
     def reject_checked_mirror(self, path: str) -> None:
-        """Raise `TrimaranError` if a path overlaps a mirror with a check, whose files must all have passed it, or with a tag."""
+        """Raise `TrimaranError` if a path overlaps a mirror with a check, whose files must all have passed it."""
         for folder in self.folders.values():
-            if (folder.check or folder.tag) and may_overlap(path, folder.path):
+            if folder.check and may_overlap(path, folder.path):
                 raise errors.already_synced(Path(path), folder)
 
     def reject_two_way_folder(self, path: str) -> None:
