@@ -10,6 +10,7 @@ from datetime import datetime
 from typing import NamedTuple
 
 from cluster.api import types as t
+from cluster.client.errors import Unavailable
 from peer.rpc.host import Host, handles
 from state_machine import limits
 from state_machine.schema.names import is_sha256, is_tag
@@ -71,15 +72,20 @@ def unknown_tag(head: t.FileView, tag: str) -> NotFoundError:
 
 async def _find_head(host: Host, group: str, name: str) -> t.FileView | None:
     engine = await host.engine()
+    view = engine.agent.views.by_name(group)
+    # During an outage, a known share with a longer name shows at once that this one is not meant.
+    may_give_up = (
+        view is not None
+        and view.by_name(name) is None
+        and any(head.name.startswith(f"{name}@") for head in view.shares.values())
+    )
+    lookup = engine.downloads.find_version(group, name)
     try:
-        return await engine.downloads.find_version(group, name)
+        return await (engine.agent.fail_fast(lookup) if may_give_up else lookup)
     except NotFoundError:
         return None
-    except (
-        UnavailableError
-    ):  # During an outage, a known share with a longer name shows that this one is not meant.
-        view = engine.agent.views.by_name(group)
-        if view is None or not any(head.name.startswith(f"{name}@") for head in view.shares.values()):
+    except Unavailable, UnavailableError:
+        if not may_give_up:
             raise
         return None
 
