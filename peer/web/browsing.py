@@ -4,8 +4,8 @@ Listing a shared folder needs its manifest, which may have to be fetched from an
 wait only briefly, and then raise the error `still-fetching` so that the browser can retry. The local
 listing serves the file picker, and reveals only names.
 
-`shared` is `GROUP/NAME[@VERSION][/PATH]`. The local listing is not confined to any folder: it shows whatever the
-daemon's OS user can read.
+`shared` is `GROUP/NAME[@VERSION][/PATH]`, with a version's number, tag or hash. The local listing is not confined to
+any folder: it shows whatever the daemon's OS user can read.
 """
 
 from __future__ import annotations

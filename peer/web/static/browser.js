@@ -190,22 +190,10 @@ async function editableEntries(source, selection, row) {
 }
 
 /** A folder inside the current version of the share `file`. `path` lists the folder names below the share. */
-export function Folder({
-  group,
-  file,
-  path,
-  localOf,
-  search,
-  order: wantedOrder,
-  onOrder,
-  onOpen,
-  sourceRef,
-}) {
+export function Folder({ group, file, path, localOf, search, order, onOrder, onOpen, sourceRef }) {
   const local = localOf(file);
   const status = shareStatus(file, local);
   const [tries, setTries] = useState(0);
-  // Copies are counted only for whole shares.
-  const order = wantedOrder.sort === "copies" ? { sort: "name", descending: false } : wantedOrder;
   const source = useFolder(file, path, search, order, `${revisionOf(local)} ${tries} ${file.seeders > 0}`);
   const selection = useSelection(source, MARKED_MAX);
   const downloadSelected = () =>

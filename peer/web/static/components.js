@@ -22,6 +22,8 @@ const ICON_PATHS = {
   warning: "M8 2.3 14.3 13.3H1.7zM8 6.5v3M8 11.4h.01",
   link: "M6.7 9.3l2.6-2.6M7.3 4.7l1-1a2.8 2.8 0 0 1 4 4l-1 1M8.7 11.3l-1 1a2.8 2.8 0 0 1-4-4l1-1",
   clock: "M8 14A6 6 0 1 0 8 2a6 6 0 0 0 0 12zM8 4.8V8l2.2 1.4",
+  calendar: "M2.5 3.5h11v10h-11zM2.5 6.7h11M5.3 2v2.7M10.7 2v2.7",
+  tag: "M2.5 2.5h5l6 6-5 5-6-6zM5.3 5.3h.01",
   down: "M8 3v9m0 0 4-4m-4 4L4 8",
   up: "M8 13V4m0 0 4 4M8 4 4 8",
   done: "m3.5 8.5 3 3 6-7",
@@ -245,7 +247,7 @@ function Prompt({ title, text, note, yes = "OK", no = "Cancel", danger, field, o
   };
   return html`<${Dialog} title=${title} onClose=${() => answer(false)}><form onSubmit=${submit}>
     ${text && html`<p>${text}</p>`}${note}
-    ${field && html`<label>${field.label}<input ref=${input} required autofocus autocomplete="off" defaultValue=${field.value}/></label>`}
+    ${field && html`<label>${field.label}<input ref=${input} required autofocus autocomplete="off" type=${field.type} max=${field.max} defaultValue=${field.value}/></label>`}
     ${error && html`<${ErrorNote} error=${error}/>`}
     <div class="buttons"><button type="button" autofocus=${danger && !field} onClick=${() => answer(false)}>${no}</button>
       ${other && html`<button type="button" onClick=${() => answer("other")}>${other}</button>`}
@@ -256,8 +258,8 @@ function Prompt({ title, text, note, yes = "OK", no = "Cancel", danger, field, o
  * Show a confirmation dialog, and resolve to true or false.
  *
  * `title`, `text` and the element `note` describe the question, `yes` and `no` label the buttons, and `danger` marks a
- * destructive action. With `field` ({label, value}), the dialog asks for a text and resolves to that text or
- * false. `other` labels a third button, which resolves to "other". If `work(answer)` is given and fails, the
+ * destructive action. With `field` ({label, value, type, max}), the dialog asks for a text and resolves to that
+ * text or false. `other` labels a third button, which resolves to "other". If `work(answer)` is given and fails, the
  * dialog stays open and shows the error.
  */
 export const showPrompt = (question) =>

@@ -15,10 +15,11 @@ import { formatDevice, formatSize, formatTime, pluralize } from "/format.js";
 import { formatUser } from "/roles.js";
 import { Preview } from "/preview.js";
 import { useQuery } from "/queries.js";
-import { shareRef, versionRef } from "/routes.js";
+import { folderRoute, shareRef, versionRef } from "/routes.js";
 import { patternOf, startDownload } from "/rows.js";
 import { hasChanges, shareChanges } from "/sharing.js";
 import { Swarm } from "/swarm.js";
+import { Tags, tagVersion, tagsOf } from "/tags.js";
 import { showInFolder } from "/trash.js";
 
 const NAMES_MAX = 6;
@@ -82,8 +83,8 @@ function DetailsBody({ group, file, entry, name, row, me, onClose }) {
     </dl>
     ${!old && !isGone && html`<${LocalStatus} group=${group} file=${file} entry=${path && entry} row=${row} onClose=${onClose}/>`}
     ${!old && row?.swarm && html`<${Swarm} swarm=${row.swarm}/>`}
-    <${Versions} file=${file} path=${path} history=${history} old=${old}
-      onPreview=${(entry || file).kind === "file" && setOld}/>`;
+    <${Versions} file=${file} path=${path} history=${history} old=${old} me=${me}
+      onPreview=${(entry || file).kind === "file" ? setOld : null}/>`;
 }
 
 const SYNC_STATUSES = {
@@ -168,12 +169,40 @@ function LocalStatus({ group, file, entry, row, onClose }) {
     ${error && html`<${ErrorNote} error=${error} onClose=${clearError}/>`}`;
 }
 
+/** Says so if the content of a history entry cannot be fetched now. */
+export function Availability({ change }) {
+  if (change.is_gone) {
+    return html`<span class="state bad">Gone: no device has it</span>`;
+  }
+  const text = { no: "No online device has it", maybe: "May be unavailable" }[change.available];
+  return text && html`<span class="state waiting">${text}</span>`;
+}
+
+/** Restore a version, or a path in it, after a confirmation. `run(work)` must display the error that `work` throws. */
+export async function restoreVersion(version, path, run, onRestored) {
+  const subject = path || (version.kind === "folder" ? `The whole folder ${version.name}` : version.name);
+  const text = `${subject} reverts to version ${version.version} for everyone. The current version remains in the history.`;
+  if (!(await showPrompt({ title: `Restore version ${version.version}?`, text, yes: "Restore" }))) {
+    return;
+  }
+  await run(async () => {
+    const { warnings } = await callAction("client.restore", { shared: versionRef(version, path) });
+    const message = `Version ${version.version} was restored.`;
+    onRestored();
+    // Throw warnings as a notice, which stays visible until it is dismissed. A toast would disappear.
+    if (warnings.length) {
+      throw { message, hint: warnings.join(" "), is_notice: true };
+    }
+    showToast(message);
+  });
+}
+
 /**
  * The versions that changed the share or `path`.
  * `old` is the earlier version that is being previewed, if any. `onPreview` receives
- * the version to preview, or null for the current one; it is false if the item has no preview.
+ * the version to preview, or null for the current one; it is null if the item has no preview.
  */
-function Versions({ file, path, history, old, onPreview }) {
+function Versions({ file, path, history, old, me, onPreview }) {
   const { data, error: problem } = history;
   const [isAll, setAll] = useState(false);
   const [compared, setCompared] = useState(0);
@@ -181,32 +210,16 @@ function Versions({ file, path, history, old, onPreview }) {
   if (!data) {
     return problem && html`<p class="quiet">The versions cannot be listed: ${problem.message}</p>`;
   }
-  if (data.changes.length < 2 && !data.warnings.length) {
+  const mayTag = !path && file.may_replace;
+  const isTagged = (version) => !path && tagsOf(file, version).length > 0;
+  if (data.changes.length < 2 && !data.warnings.length && !mayTag && !isTagged(file)) {
     return null;
   }
-  const restore = async (version) => {
-    const subject = path || (file.kind === "folder" ? `The whole folder ${file.name}` : file.name);
-    const text = `${subject} reverts to version ${version.version} for everyone. The current version remains in the history.`;
-    if (!(await showPrompt({ title: `Restore version ${version.version}?`, text, yes: "Restore" }))) {
-      return;
-    }
-    await run(async () => {
-      const { warnings } = await callAction("client.restore", {
-        shared: versionRef(version, path),
-      });
-      const message = `Version ${version.version} was restored.`;
-      if (onPreview) {
-        onPreview(null);
-      }
-      // Throw warnings as a notice, which stays visible until it is dismissed. A toast would disappear.
-      if (warnings.length) {
-        throw { message, hint: warnings.join(" "), is_notice: true };
-      }
-      showToast(message);
-    });
-  };
+  const restore = (version) => restoreVersion(version, path, run, () => onPreview?.(null));
   const newest = [...data.changes].reverse();
-  const shown = isAll ? newest : newest.slice(0, VERSIONS_SHOWN);
+  const shown = isAll
+    ? newest
+    : newest.filter((version, index) => index < VERSIONS_SHOWN || isTagged(version));
   const button = (text, version, onClick, attributes) => {
     return html`<button class="small" aria-label=${`${text}: version ${version.version}`}
     onClick=${onClick} ...${attributes}>${text}</button>`;
@@ -214,17 +227,18 @@ function Versions({ file, path, history, old, onPreview }) {
   return html`<section class="versions" aria-label="Versions"><h3>Versions</h3>
     ${data.warnings.map((warning) => html`<p class="quiet" key=${warning}>${warning}</p>`)}
     ${error && html`<${ErrorNote} error=${error} onClose=${clearError}/>`}
-    <ul>${shown.map((version, index) => {
+    <ul>${shown.map((version) => {
+      const index = newest.indexOf(version);
       const isOther = version.manifest_id !== newest[0].manifest_id && !version.is_deleted;
       const isLost = version.available === "no";
       const isOpen = compared === version.version;
       const previous = newest[index + 1];
       return html`<li key=${version.version} class=${version.version === old?.version ? "looked-at" : ""}><div class="row">
           <strong class="count">${version.version}</strong>
-          <span class="grow"><bdi>${version.summary}</bdi><br/>
+          <span class="grow"><bdi>${version.summary}</bdi>${!path && html`<${Tags} file=${file} version=${version} me=${me}/>`}<br/>
             <span class="quiet">${formatTime(version.shared_at)}${!version.is_deleted && ` · ${formatSize(version.size_bytes)}`}${index === 0 && " · current"}</span>
             ${version.message && html`<br/><bdi class="quiet">${version.message}</bdi>`}</span>
-          ${isOther && version.available !== "yes" && html`<span class="state waiting">${isLost ? "No online device has it" : "May be unavailable"}</span>`}
+          ${(isOther || version.is_gone) && html`<${Availability} change=${version}/>`}
           ${
             previous &&
             !path &&
@@ -233,7 +247,9 @@ function Versions({ file, path, history, old, onPreview }) {
               "aria-expanded": isOpen,
             })
           }
-          ${isOther && onPreview && button("Preview", version, () => onPreview(version))}
+          ${isOther && !path && version.kind === "folder" && button("Browse", version, () => location.assign(folderRoute(file.group, [file.name], version.version)))}
+          ${isOther && onPreview && !version.is_gone && button("Preview", version, () => onPreview(version))}
+          ${mayTag && !version.is_gone && button("Tag…", version, () => tagVersion(file, version, me))}
           ${isOther && file.may_replace && !isLost && button("Restore", version, () => restore(version), { disabled: busy })}</div>
         ${isOpen && previous && html`<${Changes} before=${previous} after=${version}/>`}</li>`;
     })}</ul>

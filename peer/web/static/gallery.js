@@ -96,7 +96,7 @@ export function FileTable({ sourceRef, ...table }) {
   return html`<${Table} ...${table} thumbnail=${layout === "grid" ? (item) => html`<${Thumbnail} item=${item}/>` : null}/>
     ${
       seen.hasPictures &&
-      !table.selection.count &&
+      !table.selection?.count &&
       html`<div class="layouts" role="group" aria-label="Layout">${button("list", "List")}${button("grid", "Grid")}</div>`
     }`;
 }

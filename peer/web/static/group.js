@@ -15,6 +15,7 @@ import { Stepper } from "/gallery.js";
 import { runSingleJob } from "/jobs.js";
 import { InviteDialog, PublicLinks } from "/links.js";
 import { SyncOffer, UnsharedFiles } from "/offers.js";
+import { Past, goToDate } from "/past.js";
 import { People } from "/people.js";
 import { Safety } from "/safety.js";
 import { canWrite, isAccessKey } from "/roles.js";
@@ -72,6 +73,17 @@ export function Group({
   const close = () => setDialog("");
   const mayShare = group.role !== "reader";
   const fileOf = (name) => files.find((file) => file.name === name);
+  if (tab === "past" && path.length > 1) {
+    const [when, ...pastPath] = path;
+    const file = fileOf(pastPath[0]);
+    return html`<div class="title"><${Breadcrumb} group=${group.name} path=${pastPath} when=${when}/>
+        <${Search} key=${JSON.stringify(path)} search=${search} within=${path.at(-1)}/></div>
+      ${
+        file?.kind === "folder"
+          ? html`<${Past} key=${JSON.stringify(path)} file=${file} when=${when} path=${pastPath} search=${search} order=${orderInFolder(order)} onOrder=${setOrder}/>`
+          : html`<${NoFolder} group=${group} name=${pastPath[0]}/>`
+      }`;
+  }
   const folder = tab === "files" && path.length > 0 && fileOf(path[0]);
   const openedFile = opened && fileOf(opened.file.name);
   const isInFolder = folder?.kind === "folder";
@@ -101,10 +113,9 @@ export function Group({
       return html`<${Shares} ...${listing} files=${files}/>`;
     }
     if (isInFolder) {
-      return html`<${Folder} ...${listing} file=${folder} path=${path.slice(1)}/>`;
+      return html`<${Folder} ...${listing} order=${orderInFolder(order)} file=${folder} path=${path.slice(1)}/>`;
     }
-    return html`<div class="empty"><h2>${group.name} has no folder ${path[0]}</h2>
-      <p>It may have been renamed or removed.</p></div>`;
+    return html`<${NoFolder} group=${group} name=${path[0]}/>`;
   };
   const tabContent = () => {
     if (tab === "people") {
@@ -147,6 +158,7 @@ export function Group({
     ${!isOffline && html`<${FormerControllers} group=${group}/><${Safety} group=${group} files=${files} hasUnshared=${unshared.length > 0}/>`}
     <div class="tab-line"><${Tabs} group=${group} tab=${tab}/>
       ${folder && html`<button class="plain" onClick=${() => setOpened(itemOfShare(folder))}><${Icon} name="clock"/>Versions</button>`}
+      ${isInFolder && html`<button class="plain" onClick=${() => goToDate(group.name, path)}><${Icon} name="calendar"/>Go to a date</button>`}
       ${tab === "files" && mayShare && html`<button class="plain" onClick=${() => setDialog("new-folder")}><${Icon} name="folder"/>New folder</button>`}
       ${offersSync && html`<button class=${isSyncMain ? "main small" : "plain"} onClick=${() => setDialog("sync")}><${Icon} name="sync"/>${shareName ? "Sync this folder" : "Choose what to sync"}</button>`}
       ${isDownload && html`<span class="sync-state state"><${Icon} name="device"/>Not synced</span>`}
@@ -192,11 +204,17 @@ export function Group({
     }`;
 }
 
-function Breadcrumb({ group, path }) {
+/** Copies are counted only for whole shares. */
+const orderInFolder = (order) => (order.sort === "copies" ? { sort: "name", descending: false } : order);
+
+const NoFolder = ({ group, name }) => html`<div class="empty"><h2>${group.name} has no folder ${name}</h2>
+  <p>It may have been renamed or removed.</p></div>`;
+
+function Breadcrumb({ group, path, when }) {
   const names = [group, ...path];
   return html`<nav class="steps grow" aria-label="Path">${names.slice(0, -1).map(
     (name, index) => html`
-    <a href=${folderRoute(group, path.slice(0, index))}><${SafeName}>${name}<//></a><${Icon} name="right"/>`,
+    <a href=${folderRoute(group, path.slice(0, index), when)}><${SafeName}>${name}<//></a><${Icon} name="right"/>`,
   )}
     <h1><${SafeName}>${names.at(-1)}<//></h1></nav>`;
 }

@@ -3,6 +3,7 @@
 //   #/transfers
 //   #/group/crew/people
 //   #/group/crew/files/Shoot/day2?IMG   (a folder, with the search text "IMG")
+//   #/group/crew/past/2027-01-05T14:00/Shoot/day2   (the same folder as it was; see past.js)
 //
 // This module also builds the references to shares that the daemon's actions take.
 
@@ -10,9 +11,14 @@ import { useEffect, useState } from "/preact.js";
 
 export const routeTo = (...parts) => `#/${parts.map(encodeURIComponent).join("/")}`;
 
-/** Return the route of a folder. `path` is the share's name followed by the folder names inside it. */
-export const folderRoute = (group, path) =>
-  path.length ? routeTo("group", group, "files", ...path) : routeTo("group", group);
+/**
+ * Return the route of a folder. `path` is the share's name followed by the folder names inside it. `when` selects an
+ * earlier version.
+ */
+export const folderRoute = (group, path, when) =>
+  path.length
+    ? routeTo("group", group, ...(when ? ["past", when] : ["files"]), ...path)
+    : routeTo("group", group);
 export const withSearch = (route, search) => (search ? `${route}?${encodeURIComponent(search)}` : route);
 
 function parseRoute() {

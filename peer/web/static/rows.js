@@ -2,7 +2,7 @@
 // Transfers view both use it. A row shows a status only when something is in progress or needs attention.
 //
 // `local` is this device's state for a share, as `localOf` returns it: {row, copy, start, problem, failure,
-// conflicts, edits, missing, unshared, hasOwnFolder}.
+// conflicts, edits, missing, unshared, hasOwnFolder, followedTag}.
 //
 // `file` is a share, and an `entry` is a path inside one. `row` is the share's transfer, whose `manifest_id`
 // identifies the local version. `copy.is_part` marks a partial download, `start` a download that is starting,
@@ -36,7 +36,7 @@ const attention = (text, fields) => ({ tone: "waiting", text: withoutCommands(te
  *   part        The downloaded fraction, from 0 to 1.
  *   get         The label of the download button, if there is one.
  */
-export function shareStatus(file, { row, copy, start, problem, failure, missing = [] }) {
+export function shareStatus(file, { row, copy, start, problem, failure, followedTag, missing = [] }) {
   const isOld = row && file && row.manifest_id !== file.manifest_id;
   if (row && !row.manifest_id && row.is_source) {
     return attention(`Not shared yet: ${row.reason}`);
@@ -65,6 +65,9 @@ export function shareStatus(file, { row, copy, start, problem, failure, missing 
         why: "The group has another version.",
         get: "Update",
       });
+    }
+    if (followedTag && row.sync_state === "up-to-date") {
+      return { text: `Follows the tag ${followedTag}`, isHere: true };
     }
     // A synced folder downloads and publishes by itself, so there is nothing to click.
     if (row?.sync_state === "syncing" || (isOld && row.sync_state === "up-to-date")) {

@@ -195,7 +195,7 @@ function SyncedFolder({ folder, members, mayWrite, filesOf, unshared, userHome }
     <${Items} folder=${folder} members=${members} mayWrite=${mayWrite}/>
     <${Activity} folder=${folder}/>
     ${error && html`<${ErrorNote} error=${error} onClose=${clearError}/>`}
-    <div class="row controls"><p class="quiet grow">${SYNC_EFFECTS[folder.mode]}</p>${controls}</div>
+    <div class="row controls"><p class="quiet grow">${folder.tag && `It follows the tag ${folder.tag}. `}${SYNC_EFFECTS[folder.mode]}</p>${controls}</div>
     ${isChoosing && html`<${SelectionDialog} folder=${folder} files=${filesOf(group)} onClose=${() => setChoosing(false)}/>`}</section>`;
 }
 

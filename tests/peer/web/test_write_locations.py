@@ -140,7 +140,27 @@ async def test_a_revert_does_not_write_to_a_synced_file_in_an_unsafe_location(
         source.write_text(text)
         await ana.share(source, "boats", name="file", replace=True)
     await ana.sync.add("boats/file", source, mode="send-only")
-    assert await error_code(web_ui, "client.restore", shared="boats/file@1") == REJECTED
+    first = await ana.tag("boats/file@1", "v1")
+    for reference in ("1", "v1", first.manifest_id):
+        assert await error_code(web_ui, "client.restore", shared=f"boats/file@{reference}") == REJECTED
+    assert source.read_text() == "second"
+
+
+async def test_a_name_with_an_at_sign_is_checked_as_itself(
+    ana: Device, web_ui: WebUiClient, home_folder: Path
+) -> None:
+    sources = {"logo": "logo", "logo@2x.png": "logo.png", "logo@3x.png": ".bashrc"}
+    for name, path in sources.items():
+        for text in ("first", "second"):
+            (home_folder / path).write_text(f"{text} {name}")
+            await ana.share(home_folder / path, "boats", name=name, replace=True)
+        await ana.sync.add(f"boats/{name}", home_folder / path, mode="send-only")
+    await ana.tag("boats/logo@3x.png@1", "v1")
+
+    assert await error_code(web_ui, "client.restore", shared="boats/logo@3x.png", previous=True) == REJECTED
+    assert await error_code(web_ui, "client.restore", shared="boats/logo@3x.png@v1") == REJECTED
+    assert await error_code(web_ui, "client.restore", shared="boats/logo@2x.png", previous=True) is None
+    await arrives(home_folder / "logo.png", "first logo@2x.png")
 
 
 async def test_the_trash_is_not_restored_to_an_unsafe_location(
