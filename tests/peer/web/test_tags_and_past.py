@@ -15,7 +15,7 @@ from peer.rpc.host import HANDLERS
 from state_machine.state.rows import file_key
 from testkit.browser import Browser, assert_accessible
 from testkit.browser_steps import click
-from testkit.files import write
+from testkit.files import arrives, write
 from testkit.peers.devices import Device, Devices
 from testkit.peers.web_ui import web_ui
 from trimaran.reports import Progress, State
@@ -60,6 +60,25 @@ async def test_actions_take_tags_and_hashes(devices: Devices, tmp_path: Path) ->
         assert moved["error"]["code"] == "conflict"
         restored = await do("client.restore", shared="boats/plans@stable/crew.txt")
         assert restored["result"]["source_version"] == 1
+
+
+async def test_a_tab_cannot_change_a_mirror_that_follows_a_tag(
+    devices: Devices, tmp_path: Path, home_folder: Path
+) -> None:
+    ana, ben = await devices.add("ana"), await devices.add("ben")
+    await share_versions(ana, tmp_path / "plans")
+    await ana.tag("boats/plans@1", "stable")
+    await ben.sync.add("boats/plans", tmp_path / "mirror", mode="mirror", tag="stable")
+    await arrives(tmp_path / "mirror/legs/route.txt", "route 1")
+    async with web_ui(ben) as tab:
+        await tab.ask("POST", "/api/do/ui.get", json={"shared": "boats/plans"})
+        await tab.document("gets/boats/plans")
+        await ben.sync.remove("boats/plans", tmp_path / "mirror")
+        stopped = {"shared": "boats/plans@stable", "path": str(tmp_path / "mirror")}
+        _, response = await tab.ask("POST", "/api/do/sync.add", json=stopped)
+        assert "is a mirror" in response["error"]["message"]
+    assert (tmp_path / "mirror/legs/route.txt").read_text() == "route 1"
+    assert (home_folder / "Trimaran/boats/plans/legs/route.txt").read_text() == "route 3"
 
 
 @pytest.mark.slow
