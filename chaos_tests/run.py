@@ -61,6 +61,7 @@ from testkit.peers.processes import PASSWORD
 
 MODELS: dict[str, tuple[linearizability.State, linearizability.Step]] = {
     "file": (linearizability.ABSENT, linearizability.file_model),
+    "tag": (linearizability.NO_TAG, linearizability.tag_model),
     "membership": ("none", linearizability.membership_model),
 }
 ABSENT = {kind: initial for kind, (initial, _) in MODELS.items()}

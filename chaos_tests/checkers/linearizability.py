@@ -1,4 +1,4 @@
-"""A linearizability checker in the style of Porcupine and Knossos, with models for files and memberships.
+"""A linearizability checker in the style of Porcupine and Knossos, with models for files, tags and memberships.
 
 It implements Wing and Gong's backtracking search with Lowe's memoization ("Testing for linearizability", 2017), and
 checks each key separately (Horn and Kroening's P-compositionality). The search applies operations to a sequential
@@ -177,6 +177,7 @@ def check_keys(
 # A rejection is an observation too: the state must explain it, just as it must explain a success.
 
 ABSENT = ""
+NO_TAG = 0
 
 
 def file_model(state: State, operation: Operation) -> State | None:
@@ -206,6 +207,28 @@ def file_model(state: State, operation: Operation) -> State | None:
     if name == "remove":
         return ABSENT if state != ABSENT or end == "unknown" else None
     raise ValueError(f"the file model has no operation {name!r}")
+
+
+def tag_model(state: State, operation: Operation) -> State | None:
+    """The model of one tag, a compare-and-set register. The state is the version that it names, or `NO_TAG`.
+
+    - `tag` sets it to `version` if it is `expected` or `version`, and is otherwise rejected with "tag_changed".
+    - `read` outputs the state, and so does a successful `tag`.
+    """
+    end, output = operation.end, operation.output
+    if operation.name == "read":
+        return state if end != "ok" or output == state else None
+    if operation.name != "tag":
+        raise ValueError(f"the tag model has no operation {operation.name!r}")
+    version: State = operation.input["version"]
+    matches = state in (operation.input["expected"], version)
+    if end == "rejected":
+        # The workload's moves are permitted and name existing versions, so no other rejection is valid.
+        return state if output == "tag_changed" and not matches else None
+    if end == "ok":
+        return version if matches and output == version else None
+    # An open move that changes nothing is the same as one that never happens, and the search need not try both.
+    return version if matches and state != version else None
 
 
 def membership_model(state: State, operation: Operation) -> State | None:

@@ -22,7 +22,9 @@ from chaos_tests.checkers.verdict import Verdict, held, violated
 from chaos_tests.history import History, Operation, WatchRecord
 
 Log = dict[int, list[dict[str, Any]]]  # Events by revision.
-READS = frozenset({"read"})
+# These operations output the state at their revision. A tag's write is among them, because its response does not say
+# whether it has changed anything, and so whether the revision is its own.
+READS = frozenset({"read", "tag"})
 
 
 def log_of(history: History) -> tuple[Log, list[Verdict]]:
@@ -91,7 +93,7 @@ def check_request_ids(operations: list[Operation]) -> Verdict:
                 operation.call_ns, [known.id, operation.id],
             )  # fmt: skip
     for operation in by_request_id.values():
-        if operation.output == "unchanged":
+        if operation.output == "unchanged" or operation.name in READS:
             continue  # A no-op write reports the revision of an earlier write.
         other = by_revision.setdefault(operation.revision or 0, operation)
         if other is not operation:

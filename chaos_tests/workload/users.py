@@ -1,8 +1,9 @@
-"""The client workload of a chaos run: users who change memberships, publish and remove files, read, and watch.
+"""The client workload of a chaos run: users who change memberships, publish and remove files, move tags, read,
+and watch.
 
-Each client has one operation in flight. A write that fails or has an unknown outcome is retried once on another
-tracker with the same idempotency key, as in the real client. Both attempts form one operation in the history. At
-most five clients use each key, which keeps the linearizability search tractable.
+Each client has one operation in flight, or two that race for a tag. A write that fails or has an unknown outcome is
+retried once on another tracker with the same idempotency key, as in the real client. Both attempts form one operation
+in the history. At most five operations of each key are in flight, which keeps the linearizability search tractable.
 """
 
 from __future__ import annotations
@@ -14,13 +15,16 @@ from typing import Any
 
 import orjson
 
-from chaos_tests.checkers.linearizability import ABSENT
+from chaos_tests.checkers.linearizability import ABSENT, NO_TAG
 from chaos_tests.history import Operation, Recorder, WatchRecord
 from chaos_tests.trackers.api_client import OBSERVATIONS, Api, Reply
 from cluster.client.idempotency import new_idempotency_key
 from testkit.peers.processes import PASSWORD
 
 OPERATION_SECONDS = 6.0  # Longer than a tracker's own deadline (5 s), so that its response arrives.
+# Each group has one file with a fixed set of versions, and one tag that moves among them. With few versions, the tag
+# often returns to one, so that a repeated move would pass its compare-and-set.
+TAGGED_FILE, TAGGED_VERSIONS, TAG = "model", 4, "stable"
 
 
 class Workload:
@@ -33,6 +37,7 @@ class Workload:
         self.groups: list[str] = []
         # The users of each group. The first is the owner, and the second an admin.
         self.users_by_group: dict[str, list[str]] = {}
+        self._last_tagged: dict[str, int] = {}  # By group, the version that the tag was last seen to name.
         self.stopping = asyncio.Event()
         # The (prefix, revision) at which a watcher relisted. The entry is removed when its next message records the
         # gap.
@@ -61,6 +66,9 @@ class Workload:
         await self._write_with_retries(
             owner, "PUT", f"/v1/groups/{group}/members/{admin}/role", {"role": "admin"}
         )
+        for number in range(TAGGED_VERSIONS):
+            body = self._file_body(f"{number:064x}", True)
+            await self._write_with_retries(owner, "PUT", f"/v1/groups/{group}/files/{TAGGED_FILE}", body)
 
     async def _sign_up(self, user: str) -> None:
         api = self.make_api()
@@ -107,7 +115,7 @@ class Workload:
     async def run_client(self, group: str, user: str, seed: int, pause_seconds: float) -> None:
         """Act as one user until `stopping` is set.
 
-        The owner and the admin accept and remove members, and write and read files. The other users request to
+        The owner and the admin accept and remove members, and write and read files and tags. The other users request to
         join, leave, and test their access.
         """
         rng = random.Random(seed)
@@ -120,6 +128,9 @@ class Workload:
             await asyncio.sleep(pause_seconds * rng.random() * 2)
 
     async def _admin_step(self, group: str, user: str, others: list[str], rng: random.Random) -> None:
+        if rng.random() < 0.3:
+            await self._tag_step(group, user, rng)
+            return
         roll = rng.random()
         other = rng.choice(others)
         membership = f"membership:{group}:{other}"
@@ -170,6 +181,27 @@ class Workload:
         else:
             await self.read_file(user, group, name, rng)
 
+    async def _tag_step(self, group: str, user: str, rng: random.Random) -> None:
+        """Read the tag, or let the owner and the admin move or delete it at once, from the same version."""
+        key, path = f"tag:{group}:{TAGGED_FILE}", f"/v1/groups/{group}/files/{TAGGED_FILE}"
+        expected = self._last_tagged.get(group, NO_TAG)
+
+        def tagged(reply: Reply) -> Any:
+            if reply.end != "ok":
+                return reply.body.get("reason") or reply.code
+            self._last_tagged[group] = reply.body["file"].get("tags", {}).get(TAG, NO_TAG)
+            return self._last_tagged[group]
+
+        async def move(actor: str, version: int) -> None:
+            body = {"expected": expected, "version": version}
+            await self.write(actor, "tag", key, "PUT", f"{path}/tags/{TAG}", body, body, rng, tagged)
+
+        if rng.random() < 0.4:
+            await self._read(user, "read", key, path, rng, tagged)
+        else:
+            versions = rng.sample(range(TAGGED_VERSIONS + 1), 2)
+            await asyncio.gather(*map(move, self.users_by_group[group][:2], versions, strict=True))
+
     @staticmethod
     def _file_body(manifest: str, replace: bool) -> dict[str, Any]:
         return {
@@ -182,6 +214,7 @@ class Workload:
     async def write(
         self, user: str, name: str, key: str, method: str, path: str, body: dict[str, Any] | None,
         value: Any = "", rng: random.Random | None = None,
+        output_of: Callable[[Reply], Any] = lambda reply: reply.code,
     ) -> Operation:  # fmt: skip
         """Send and record a write, with one retry on another tracker if it failed or its outcome is unknown."""
         rng = rng or self.random
@@ -202,7 +235,7 @@ class Workload:
             if first.end == "unknown" and reply.end == "fail":
                 reply = first  # The first attempt may still take effect.
         # A repeated join request is a no-op, so its revision may belong to another write.
-        output: Any = "unchanged" if name == "request" and reply.end == "ok" else reply.code
+        output: Any = "unchanged" if name == "request" and reply.end == "ok" else output_of(reply)
         if reply.end == "rejected" and reply.code not in OBSERVATIONS:
             reply.end = "unknown" if reply.code == "request_too_old" else "fail"
         self.recorder.end(operation, reply.end, output, reply.revision, detail=statuses)
@@ -297,7 +330,7 @@ class Workload:
 def path_of(key: str) -> str:
     """Return the event path that corresponds to a history key."""
     kind, group, subject = key.split(":", 2)
-    return f"/groups/{group}/{'files' if kind == 'file' else 'members'}/{subject}"
+    return f"/groups/{group}/{'members' if kind == 'membership' else 'files'}/{subject}"
 
 
 def trace(operation: Operation) -> tuple[str, str] | None:
@@ -312,6 +345,8 @@ def trace(operation: Operation) -> tuple[str, str] | None:
 def fold(event: dict[str, Any]) -> tuple[str, Any] | None:
     """Return the history key that an event changes and its new value, or None for other events."""
     parts = event["path"].split("/")
+    if parts[3:] == ["files", TAGGED_FILE]:
+        return f"tag:{parts[2]}:{TAGGED_FILE}", event["value"].get("tags", {}).get(TAG, NO_TAG)
     if len(parts) == 5 and parts[3] == "files":
         gone = event["type"] == "file.removed"
         return f"file:{parts[2]}:{parts[4]}", ABSENT if gone else event["value"]["manifest_id"]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from itertools import permutations
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -12,7 +13,7 @@ from chaos_tests.history import FOREVER_NS, Operation
 
 
 def op(
-    number: int, name: str, call: int, end_at: int, value: str = "", end: str = "ok", output: object = None
+    number: int, name: str, call: int, end_at: int, value: object = "", end: str = "ok", output: object = None
 ) -> Operation:
     return Operation(
         id=number, client="c", name=name, key="file:f", node="n1", input=value, call_ns=call, deadline_ns=FOREVER_NS,
@@ -166,3 +167,37 @@ def test_membership_rejections_are_observations() -> None:
     assert linearizability.check(good, "none", linearizability.membership_model, 5).result == "held"
     lost = [step(0, "request", 0), step(1, "accept", 2), step(2, "kick", 4, "rejected", "not_found")]
     assert linearizability.check(lost, "none", linearizability.membership_model, 5).result == "violated"
+
+
+def move(call: int, end_at: int, expected: int, version: int, end: str = "ok") -> Operation:
+    output = version if end == "ok" else "tag_changed"
+    return op(call, "tag", call, end_at, {"expected": expected, "version": version}, end, output)
+
+
+def read_tag(call: int, version: int) -> Operation:
+    return op(call, "read", call, call + 1, output=version)
+
+
+TAG_HISTORIES = {
+    "one of two racing moves wins": ("held", [move(2, 5, 1, 2, "rejected"), move(3, 6, 1, 3), read_tag(7, 3)]),
+    "both racing moves win": ("violated", [move(2, 5, 1, 2), move(3, 6, 1, 3)]),
+    "both racing moves lose": ("violated", [move(2, 5, 1, 2, "rejected"), move(3, 6, 1, 3, "rejected")]),
+    "a move to the same version": ("held", [move(2, 3, 4, 1), move(4, 5, 1, 0), read_tag(6, 0)]),
+    "a lost move": ("violated", [move(2, 3, 1, 2), read_tag(4, 1)]),
+    "an indefinite move never happens": ("held", [move(2, 3, 1, 2, "unknown"), read_tag(4, 1)]),
+    "an indefinite move happens late": ("held", [move(2, 3, 1, 2, "unknown"), read_tag(4, 1), read_tag(6, 2)]),
+    "an indefinite move is seen and lost": (
+        "violated", [move(2, 3, 1, 2, "unknown"), read_tag(4, 2), read_tag(6, 1)],
+    ),
+    "a retried move is doubled": ("violated", [move(2, 9, 1, 2), read_tag(3, 2), move(5, 6, 2, 1), read_tag(10, 2)]),
+    "an indefinite move is doubled": ("violated", [move(2, 3, 1, 2, "unknown"), move(4, 5, 2, 3), move(6, 7, 3, 1), read_tag(8, 2)]),
+}  # fmt: skip
+
+
+@pytest.mark.parametrize("case", TAG_HISTORIES)
+def test_a_tag_is_a_compare_and_set_register(case: str) -> None:
+    result, operations = TAG_HISTORIES[case]
+    history = [move(0, 1, linearizability.NO_TAG, 1), *operations]
+    assert (
+        linearizability.check(history, linearizability.NO_TAG, linearizability.tag_model, 5).result == result
+    )
