@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from msgspec import to_builtins
 from msgspec.structs import replace
 
 from peer.rpc.host import HANDLERS
@@ -138,13 +139,16 @@ async def test_tags_are_created_moved_and_deleted(
 
 
 @pytest.mark.slow
-async def test_a_folder_is_shown_as_it_was(devices: Devices, browser: Browser, tmp_path: Path) -> None:
+async def test_a_folder_is_shown_as_it_was(
+    devices: Devices, browser: Browser, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     ana = await devices.add("ana")
     await share_versions(ana, tmp_path / "plans")
     first_at = datetime.now(UTC) - timedelta(days=3)
     for node in devices.trackers.nodes:
         table, key = node.machine.state.versions, file_key("boats", "plans")
-        assert (first := table.get(key, "1")) is not None
+        first = table.get(key, "1")
+        assert first is not None
         table.put(key, "1", replace(first, shared_ms=int(first_at.timestamp() * 1000)))
     page = await browser.open(await ana.ui() + "/group/boats/files/plans", timezone_id="Asia/Tokyo")
     banner = page.get_by_role("region", name="Earlier version")
@@ -176,7 +180,17 @@ async def test_a_folder_is_shown_as_it_was(devices: Devices, browser: Browser, t
     changes = await ana.diff("boats/plans@3")
     assert [change.path for change in changes] == ["legs/route.txt"]
 
+    log = HANDLERS["client.log"]
+
+    async def log_of_gone_versions(host: object, shared: str, count: int | None, since: None) -> Any:
+        history = to_builtins(await log(host, shared, count, since))
+        for change in history["changes"]:
+            change |= {"is_gone": True, "available": "no"}
+        return history
+
+    monkeypatch.setitem(HANDLERS, "client.log", log_of_gone_versions)
     await click(page, "Versions", "Browse: version 2")
-    await banner.get_by_text("Version 2").wait_for()
+    await banner.get_by_text("Gone").wait_for()
+    assert not await page.get_by_role("button", name="Restore").count()
     await click(page, "Back to the current version")
     await banner.wait_for(state="detached")
