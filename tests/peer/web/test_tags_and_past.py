@@ -108,6 +108,10 @@ async def test_tags_are_created_moved_and_deleted(
     await click(bens_page, "Versions")
     await bens_page.get_by_text("stable").wait_for()
     assert not await bens_page.get_by_role("button", name="tag").count()
+    await ana.call(lambda client: client.sync.editors("boats/plans", "all"))
+    dialog = await enter_tag(bens_page, 3, "stable")
+    await dialog.get_by_text("ana has set the tag stable").wait_for()
+    assert not await bens_page.get_by_role("button", name="Delete the tag").count()
 
     cancelled = asyncio.Event()
 
