@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from trimaran import reports as r
+from trimaran import version_locks
 from trimaran.errors import (
     DeniedError,
     NoSpaceError,
@@ -35,13 +36,14 @@ from trimaran.pasted_links import find_link
 from trimaran.rpc.cache import Cache, cache_directory, cache_errors
 from trimaran.settings import CLUSTER_KEYS, HomeOptions, is_cluster_of_home
 from trimaran.values import exact_pattern, parse_path_in_group, split_version, strip_scheme
-from trimaran.version_cache import UNKNOWN_PIN, StoredVersion, VersionCache
+from trimaran.version_cache import REVOKED, UNKNOWN_PIN, StoredVersion, VersionCache, is_pinned
 
 SERVE_DELAY_SECONDS: Final = 1.0  # A script that ends sooner after a hit starts no daemon.
 SERVE_INTERVAL_SECONDS: Final = 60.0  # Repeated hits on one version contact the daemon at most this often.
 WATCH_SECONDS: Final = 2.0  # How often a program checks whether the daemon was killed.
 RESTART_PAUSE_SECONDS_MAX: Final = 600.0
-# Errors that say nothing against the cached versions, in addition to those of an outage or a full disk.
+ATTEMPTS_MAX: Final = 3
+# While no tracker has answered, these errors allow a fallback too, like those of an outage or a full disk.
 _LOCAL_ERROR_CODES: Final = ("home-unusable", "home-in-use", "cache-read-only")
 _NO_LOGIN: Final = "Without a login or TRIMARAN_KEY, nothing can be downloaded."
 
@@ -66,51 +68,80 @@ def find_or_fetch(
     caller: Caller, shared: str, include: Sequence[str], on_progress: r.OnProgress | None
 ) -> Path:
     """Implement `cached_path`."""
-    group, typed_name, path = parse_path_in_group(strip_scheme(shared))
-    name, number = split_version(typed_name)
-    patterns = _patterns(path, include)
+    group, typed, path = parse_path_in_group(strip_scheme(shared))
+    patterns, label = _patterns(path, include), f"{group}/{typed}"
     home = home_for_group(caller.options.home_folder, group)
     root = cache_directory(caller.options, home)
     has_login = bool(caller.key) or os.path.exists(home / SIGN_IN_FILE)
+    is_fixed = is_pinned(typed)
+
+    def open_cache() -> VersionCache:  # A first download changes the pins.
+        return VersionCache(root, _cluster_pins(caller, home, root), home)
 
     def find() -> StoredVersion | None:
         with cache_errors():
-            return VersionCache(root, _cluster_pins(caller, home, root)).find(group, name, number, patterns)
+            return open_cache().find(group, typed, patterns)
 
-    def hand_over(files: Path) -> Path:
-        # Such a program does not ask again, so it is not known when it moves to another version.
-        if number is not None or caller.is_command:
-            VersionCache(root).protect(files.parent)
-        if has_login and not caller.is_command:
-            _serve_in_background(caller.connect_in_background, home, group, files.parent)
-        return _path_within(files, path, f"{group}/{typed_name}")
-
-    if number is not None and (cached := find()):
-        return hand_over(cached.files_root)
-    if not has_login and (cached := find()):
-        reason = _NO_LOGIN
-    else:
+    def choose() -> tuple[Path, str]:
+        """Return the directory of the files, and a warning if no tracker has confirmed the version."""
+        if (is_fixed or not has_login) and (cached := find()):
+            return cached.files_root, "" if is_fixed else _fallback_warning(cached, _NO_LOGIN)
+        confirmed: list[int] = []
+        version_locks.release_unused()  # The download may need their space.
         try:
-            files = Path(caller.connect()._fetch(group, name, number, on_progress, root.as_posix(), patterns))
+            files = caller.connect()._fetch(
+                group, *split_version(typed), on_progress, root.as_posix(), patterns, confirmed.append
+            )
         except TrimaranError as error:
-            if not has_login:
-                error.message = (
-                    f"{group}/{typed_name} is not in the cache {root}. {_NO_LOGIN} {error.message}"
-                )
-                error.args = (error.message,)
             is_outage = isinstance(error, UnavailableError | UnfinishedError | NoSpaceError)
-            if not (is_outage or error.code in _LOCAL_ERROR_CODES) or (cached := find()) is None:
-                raise
-            reason = _reason_for_fallback(error)
-        else:
-            if not caller.is_command:
-                keep_daemon_for_cache(home)
-            return hand_over(files)
-    found = hand_over(cached.files_root)
-    if number is None:
-        message = f"Using the cached {group}/{name}@{cached.record.version}, which may be outdated. {reason}"
-        warnings.warn(message, stacklevel=3)
-    return found
+            may_fall_back = not (is_fixed or confirmed) and (is_outage or error.code in _LOCAL_ERROR_CODES)
+            if may_fall_back and (cached := find()):
+                return cached.files_root, _fallback_warning(cached, _reason_for_fallback(error))
+            if is_fixed and not confirmed and _is_revoked(open_cache(), group, typed):
+                error.message = f"The cached {label} was withdrawn or deleted. {error.message}"
+            elif not has_login:
+                error.message = f"{label} is not in the cache {root}. {_NO_LOGIN} {error.message}"
+            error.args = (error.message,)
+            raise
+        if not caller.is_command:
+            keep_daemon_for_cache(home)
+        return Path(files), ""
+
+    for _ in range(ATTEMPTS_MAX):
+        files, warning = choose()
+        found, cache = files / path, VersionCache(root)
+        # Such a program does not ask again, and may pass the path to one that outlives it.
+        if is_fixed or caller.is_command:
+            cache.protect(files.parent)
+        if not caller.is_command:
+            found = cache.lock_for_program(files.parent, found)
+            version_locks.release_unused()
+        if found.exists():
+            if has_login and not caller.is_command:
+                _serve_in_background(caller.connect_in_background, home, group, files.parent)
+            if warning:
+                warnings.warn(warning, stacklevel=3)
+            return found
+        if files.exists():  # Otherwise the version was evicted just before it was locked.
+            raise NotFoundError(
+                f"{label} has no file or folder {path!r}.",
+                code="no-such-path",
+                hint=f"To list its files: {command_line('ls', label)}",
+            )
+    raise UnfinishedError(
+        f"Another process keeps removing {label} from the cache {root}.", code="unfinished", hint="Try again."
+    )
+
+
+def _fallback_warning(cached: StoredVersion, reason: str) -> str:
+    record = cached.record
+    return f"Using the cached {record.group}/{record.name}@{record.version}, which may be outdated. {reason}"
+
+
+def _is_revoked(cache: VersionCache, group: str, typed: str) -> bool:
+    with suppress(OSError, TrimaranError):
+        return any(REVOKED in cache.marks(version) for version in cache.versions_named(group, typed))
+    return False
 
 
 def _patterns(path: str, include: Sequence[str]) -> tuple[str, ...]:
@@ -124,17 +155,6 @@ def _patterns(path: str, include: Sequence[str]) -> tuple[str, ...]:
             f"{path!r} is not a path within a share.", "Leave out `.`, `..` and repeated slashes."
         )
     return (exact_pattern(path),)
-
-
-def _path_within(files: Path, path: str, share: str) -> Path:
-    """Return the location of a path of a cached version. Raises `NotFoundError`."""
-    if not (files / path).exists():
-        raise NotFoundError(
-            f"{share} has no file or folder {path!r}.",
-            code="no-such-path",
-            hint=f"To list its files: {command_line('ls', share)}",
-        )
-    return files / path
 
 
 def _cluster_pins(caller: Caller, home: Path, root: Path) -> set[str] | None:
@@ -155,7 +175,7 @@ def _reason_for_fallback(error: TrimaranError) -> str:
         return error.message
     if isinstance(error, UnfinishedError) and error.code in ("no-peers", "unreachable", "missing-pieces"):
         # The message lists every peer that was tried, which is too much for a warning.
-        return "No device sends the current one."
+        return "No tracker is reachable, and no device sends the last known version."
     return f"{error.message} {error.hint}".strip()
 
 

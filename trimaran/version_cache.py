@@ -8,7 +8,10 @@
     CACHE/SHARE/N-ID/files/           The content.
     CACHE/SHARE/N-ID/record           A `VersionRecord`. It is named `partial-record` while only a part is cached.
     CACHE/SHARE/N-ID/manifest/        The manifest and the chunk lists, with which any home can serve the version.
-    CACHE/SHARE/N-ID/protected        Its time is that of the last request by number, or through `cache path`.
+    CACHE/SHARE/N-ID/protected        Its time is that of the last pinned request, or of one through `cache path`.
+    CACHE/SHARE/N-ID/MARK             An empty file for each mark.
+    CACHE/SHARE/N-ID.lock             Locked by the programs that use the content; see `version_locks`.
+    HOME/cache-marks/SHARE-N-ID/      The marks of a version, if they differ and the home cannot write the cache.
 
 SHARE has a hash of GROUP/NAME, and each ID also depends on the cluster and the group's id. Only a daemon adds files
 (`peer/cache/`). It writes the record last, so a file that no record lists does not count. Any process may look a version
@@ -17,6 +20,9 @@ up or remove it.
 A version with the same content as a cached one, such as a rollback, has only a record and a manifest. Its *content
 directory* is the `N-ID` of the other version, and that of any other version is its own. Versions are evicted together
 with their content directory, whose modification time is their last use.
+
+A *mark* records what a daemon has learned about a version, for lookups that ask no daemon: `REVOKED`, `NO_FALLBACK`, and
+one for each tag that names the version. Marks take no space, so that a rollback works on a full disk.
 
 A cluster is identified by the pin of its CA, which an access key contains too.
 """
@@ -27,12 +33,13 @@ import fnmatch
 import hashlib
 import math
 import os
+import re
 import shutil
 import stat
 import time
 import uuid
 from collections import Counter
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence, Set
 from contextlib import ExitStack, contextmanager, suppress
 from datetime import UTC, datetime
 from functools import lru_cache
@@ -43,12 +50,13 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
+from trimaran import version_locks
 from trimaran.chunks import chunk_file
 from trimaran.errors import ConflictError, DeniedError
 from trimaran.reports import CachedVersion
 from trimaran.stored_format import StoredFormat
 from trimaran.system import locks
-from trimaran.system.durable_files import write_durably
+from trimaran.system.durable_files import sync_folder, write_durably
 from trimaran.system.entries import link_status, scan_folder
 from trimaran.system.files import (
     create_file,
@@ -58,22 +66,26 @@ from trimaran.system.files import (
     open_regular_file,
 )
 from trimaran.system.ownership import is_owned_by_user, is_trusted, reject_planted_path
-from trimaran.values import exact_pattern
+from trimaran.values import exact_pattern, split_version
+from trimaran.version_locks import RECENT_VERSIONS
 
 PROTECTED_SECONDS: Final = 86_400  # Only a full disk evicts a version this soon after a use.
-RECENT_VERSIONS: Final = 2  # A server that is switching to a version still needs the previous one.
 MARKER_RENEWAL_SECONDS: Final = 60.0  # Repeated hits write the `PROTECTED` marker at most this often.
-LOCK_SECONDS_MAX: Final = 2.0  # The cache's lock is held for a moment, unless its holder is frozen.
 CACHE_DIRECTORY: Final = "version-cache"  # The default cache, in the home.
 CACHE_MARKER: Final = ".trimaran-cache"
 FORMAT_FILE: Final = ".trimaran-cache-format"
 SHARE_PREFIX: Final = "share-"
 LOCK: Final = "lock"
 FILES: Final = "files"
+MANIFEST: Final = "manifest"
 RECORD: Final = "record"
 PARTIAL_RECORD: Final = "partial-record"
 PROTECTED: Final = "protected"
-WITHDRAWN: Final = "withdrawn"  # A marker beside the record. Only a pinned call returns such a version.
+HOME_MARKS: Final = "cache-marks"
+REVOKED: Final = "revoked"  # It was withdrawn or deleted, or its group was replaced. No lookup returns it.
+# It may have been withdrawn, or its share has another name now. Only a pinned lookup returns it.
+NO_FALLBACK: Final = "withdrawn"
+_TAG_PREFIX: Final = "tag-"
 # The pin in the records of release 1.0. Such a version belongs to the home in which the cache is.
 UNKNOWN_PIN: Final = ""
 # The cache may be a directory that has other content, which must never be deleted.
@@ -190,20 +202,6 @@ class StoredVersion(NamedTuple):
         return intact
 
 
-def damaged_files(files: Mapping[Path, CachedFile], on_read: Callable[[int], object]) -> list[Path]:
-    """Hash cached files, and return those that are missing, damaged or unreadable. The next hit repairs them."""
-    damaged = []
-    for path, file in files.items():
-        with suppress(OSError), path.open("rb") as opened:
-            is_same_size = link_status(path).st_size == file.size_bytes
-            if is_same_size and chunk_file(opened, file.size_bytes, on_read).file_hash == file.file_hash:
-                continue
-        damaged.append(path)
-        with suppress(OSError):  # A new time makes the next hit hash the file.
-            os.utime(path)
-    return damaged
-
-
 def _content_directory(directory: Path, record: VersionRecord) -> Path:
     return directory.with_name(record.content_name) if record.content_name else directory
 
@@ -224,37 +222,52 @@ class VersionCache:
     """Finds and removes the versions in the directory `root`. All methods block, and may raise `OSError`.
 
     Lookups see only the versions of the cluster with one of these `pins`, or with None those of any cluster. Removal
-    applies to all clusters.
+    applies to all clusters. `home` has the marks that cannot be written into the cache.
     """
 
-    def __init__(self, root: Path, pins: Collection[str] | None = None) -> None:
+    def __init__(self, root: Path, pins: Collection[str] | None = None, home: Path | None = None) -> None:
         self.root = root
         self._pins = pins
+        self._home = home
 
     def share_directory(self, group: str, name: str) -> Path:
         return self.root / f"{SHARE_PREFIX}{short_digest(group, name)}"
 
     # --- Lookups ---
 
-    def find(
-        self, group: str, name: str, number: int | None, patterns: Sequence[str] = ()
-    ) -> StoredVersion | None:
-        """Return a version that passes `use`. None selects the highest that is not known to be withdrawn.
+    def find(self, group: str, typed: str, patterns: Sequence[str] = ()) -> StoredVersion | None:
+        """Return the first of `versions_named` that is not revoked, and passes `use`."""
+        for version in self.versions_named(group, typed):
+            if REVOKED not in self.marks(version) and self.use(version, patterns):
+                return version
+        return None
+
+    def versions_named(self, group: str, typed: str) -> list[StoredVersion]:
+        """Return the versions that NAME, NAME@N, NAME@HASH or NAME@TAG may stand for, highest first.
 
         Without `pins`, this raises `ConflictError` if several clusters or groups have a share with this name.
         """
-        share = self.share_directory(group, name)
-        # Only a caller without a cluster has to read the records of the other versions.
-        versions = self.versions(share, number=None if self._pins is None else number)
-        if self._pins is None:
+        name, number = split_version(typed)
+        if number is not None:
+            # Only a caller without a cluster has to read the records of the other versions.
+            found = self._of_share(group, name, number=None if self._pins is None else number)
+            return [version for version in found if version.record.version == number]
+        name, manifest_id = split_hash(typed)
+        if manifest_id and (found := self._of_share(group, name, manifest_id=manifest_id)):
+            return found
+        name, _, tag = typed.rpartition("@")
+        found = self._of_share(group, name) if name else []
+        if tagged := [version for version in found if tag_mark(tag) in self.marks(version)]:
+            return tagged
+        return [version for version in self._of_share(group, typed) if NO_FALLBACK not in self.marks(version)]
+
+    def _of_share(
+        self, group: str, name: str, *, number: int | None = None, manifest_id: str = ""
+    ) -> list[StoredVersion]:
+        versions = self.versions(self.share_directory(group, name), number=number, manifest_id=manifest_id)
+        if self._pins is None and not manifest_id:
             self._reject_if_ambiguous([version.record for version in versions])
-        for version in sorted(versions, key=lambda version: -version.record.version):
-            is_wanted = (
-                version.record.version == number if number else not (version.directory / WITHDRAWN).exists()
-            )
-            if is_wanted and self.use(version, patterns):
-                return version
-        return None
+        return sorted(versions, key=lambda version: -version.record.version)
 
     def _reject_if_ambiguous(self, records: Sequence[VersionRecord]) -> None:
         pins = {record.ca_pin for record in records} - {UNKNOWN_PIN}
@@ -297,6 +310,7 @@ class VersionCache:
         share: Path | None = None,
         *,
         number: int | None = None,
+        manifest_id: str = "",
         known: Mapping[Path, StoredVersion] | None = None,
     ) -> list[StoredVersion]:
         """Return the versions, or those in one share's directory, least recently used first.
@@ -305,13 +319,16 @@ class VersionCache:
         """
         found = []
         for directory in self._subdirectories(share, f"{number or '[0-9]*'}-*"):
+            if manifest_id and _has_other_manifest(directory, manifest_id):
+                continue
             # One unreadable version must not hide all others.
             with suppress(FileNotFoundError if share else OSError, msgspec.DecodeError):
                 version = _load(directory, (known or {}).get(directory))
                 record = version.record
                 # A user who may write to the root can swap the directories of two shares.
                 is_in_place = directory.parent == self.share_directory(record.group, record.name)
-                if is_in_place and (self._pins is None or record.ca_pin in self._pins):
+                is_of_cluster = self._pins is None or record.ca_pin in self._pins
+                if is_in_place and is_of_cluster and manifest_id in ("", record.manifest_id):
                     found.append(version)
         return sorted(found, key=lambda version: version.used_at)
 
@@ -355,6 +372,20 @@ class VersionCache:
                     (content_directory / PROTECTED).unlink(missing_ok=True)
                     create_file(content_directory / PROTECTED, 0o644).close()
 
+    def lock_for_program(self, content_directory: Path, path: Path) -> Path:
+        """Keep a version from being evicted while this program uses it, and return its `path`. Never raises.
+
+        Nothing is locked if the file system has no locks, in which case nothing is evicted either.
+        """
+        with suppress(OSError):
+            with suppress(FileNotFoundError):
+                return version_locks.acquire(content_directory, path)
+            with self._locked_if_possible(is_shared=True):  # The releases up to 1.2 create no lock file.
+                if is_owned_by_user(content_directory.stat(), content_directory):
+                    version_locks.create_lock_file(content_directory)
+                return version_locks.acquire(content_directory, path)
+        return path
+
     def unfinished_bytes(self) -> int:
         """Return the disk space that unfinished downloads take."""
         used_bytes = 0
@@ -366,23 +397,42 @@ class VersionCache:
                         used_bytes += disk_usage_bytes(staging / entry.name)
         return used_bytes
 
-    def set_withdrawn(self, directory: Path, *, is_withdrawn: bool) -> None:
-        """Set whether unpinned calls must not fall back to a version, if the cache is writable. This is no use of it."""
-        marker = directory / WITHDRAWN
-        if marker.exists() == is_withdrawn:
+    # --- Marks ---
+
+    def marks(self, version: StoredVersion) -> set[str]:
+        """Return the marks of a version. The home's tags replace those in the cache, and its other marks add to them."""
+        in_cache = _marks_in(version.directory) or set()
+        in_home = _marks_in(self._home_marks(self._home, version)) if self._home else None
+        return in_cache if in_home is None else in_home | (in_cache & {REVOKED, NO_FALLBACK})
+
+    def set_marks(self, version: StoredVersion, marks: Set[str]) -> None:
+        """Replace the marks of a version, in the home if the cache cannot be written. This is no use of the version."""
+        in_home = self._home_marks(self._home, version) if self._home else None
+        try:
+            if _marks_in(version.directory) != marks:
+                with self._locked_if_possible():
+                    used_at = version.directory.stat().st_mtime
+                    _write_marks(version.directory, marks)
+                    os.utime(version.directory, (used_at, used_at))
+        except FileNotFoundError:
+            pass  # The version was evicted.
+        except OSError:
+            if in_home is None:
+                raise
+            in_home.mkdir(parents=True, exist_ok=True)
+            _write_marks(in_home, marks)
             return
-        with suppress(OSError), self._locked_if_possible():
-            used_at = directory.stat().st_mtime
-            if is_withdrawn:
-                create_file(marker, 0o644).close()
-            else:
-                marker.unlink()
-            os.utime(directory, (used_at, used_at))
+        if in_home is not None:
+            remove_read_only(in_home)
+
+    @staticmethod
+    def _home_marks(home: Path, version: StoredVersion) -> Path:
+        return home.joinpath(HOME_MARKS, "-".join(version.directory.parts[-2:]))
 
     # --- Removal ---
 
     def evict(self, budget_bytes: int) -> None:
-        """Remove the least recently used versions until the others fit the budget, or were all used in the last day."""
+        """Remove the least recently used versions until the others fit the budget, or are all in use or from the last day."""
         versions = self._one_for_each_content()
         excess_bytes = sum(version.record.size_bytes for version in versions) - budget_bytes
         self._remove(list(filter(_is_expired, versions)), excess_bytes)
@@ -390,8 +440,8 @@ class VersionCache:
     def free_space(self, lacking_bytes: int) -> bool:
         """Remove the least recently used versions until this much is freed, and return whether anything was removed.
 
-        A version stays if `protect` was called for it in the last day. The `RECENT_VERSIONS` of each share go last, and only after a
-        day without a use. If the others are too small in total, they all stay, because callers can fall back to them.
+        A version stays if a program has locked it, or if `protect` was called for it in the last day. The `RECENT_VERSIONS`
+        of each share go last, and only after a day without a use. If the others are too small in total, they all stay.
         """
         older, recent, counts = [], [], Counter[Path]()
         for version in reversed(self._one_for_each_content()):
@@ -401,6 +451,9 @@ class VersionCache:
             elif _seconds_since_protection(version.content_directory) >= PROTECTED_SECONDS:
                 older.append(version)
         candidates = [*reversed(older), *filter(_is_expired, reversed(recent))]
+        candidates = [
+            version for version in candidates if not version_locks.is_in_use(version.content_directory)
+        ]
         is_enough = sum(version.record.size_bytes for version in candidates) >= lacking_bytes
         return self._remove(candidates, lacking_bytes if is_enough else 0)
 
@@ -422,10 +475,10 @@ class VersionCache:
         return self._delete_retired()
 
     def clear(self, *, in_use: bool) -> list[StoredVersion]:
-        """Remove the versions that were not used in the last day, or with `in_use` all of them, and return them."""
+        """Remove the versions that are `is_unused`, or with `in_use` all of them, and return them."""
         versions = VersionCache(self.root).versions()
         # A use of one version does not touch the directories of the others that have its content.
-        spared = {version.directory for version in versions if not (in_use or _is_expired(version))}
+        spared = {version.directory for version in versions if not (in_use or is_unused(version))}
         for directory in set(self._subdirectories(None, "*")) - spared:
             self._retire(directory, math.inf if in_use else time.time() - PROTECTED_SECONDS)
         self._delete_retired()
@@ -436,11 +489,20 @@ class VersionCache:
         ]
 
     def _retire(self, directory: Path, used_until: float) -> bool:
-        """Rename a directory for deletion, unless it was used after this Unix time. Return whether it is gone."""
-        with self._locked(), suppress(FileNotFoundError):
-            if directory.stat().st_mtime > used_until:
+        """Rename a directory for deletion, and return whether it is gone.
+
+        It stays if it was used after this Unix time, or if a program has locked it. Infinity overrides both.
+        """
+        with (
+            self._locked(),
+            version_locks.locked_if_unused(directory) as is_free,
+            suppress(FileNotFoundError),
+        ):
+            if directory.stat().st_mtime > used_until or not (is_free or used_until == math.inf):
                 return False
             directory.rename(directory.with_name(f"retired-{uuid.uuid4().hex}"))
+            with suppress(OSError):
+                version_locks.lock_file(directory).unlink()
         return True
 
     def _delete_retired(self) -> bool:
@@ -464,20 +526,65 @@ class VersionCache:
 
     @contextmanager
     def _locked(self, *, is_shared: bool = False) -> Iterator[None]:
-        """Hold the cache's lock. Raises `TimeoutError` after `LOCK_SECONDS_MAX`."""
+        """Hold the cache's lock. Raises `TimeoutError` if its holder is frozen."""
         creates = not is_shared and is_owned_by_user(
             self.root.stat(), self.root
         )  # Root must not lock the owner out.
         with open(open_for_update(self.root / LOCK, creates=creates, follows_links=False), "rb") as file:
-            deadline = time.monotonic() + LOCK_SECONDS_MAX
-            while not locks.try_lock(file.fileno(), is_shared=is_shared):
-                if time.monotonic() > deadline:
-                    raise TimeoutError(f"another process holds {self.root / LOCK}")
-                time.sleep(0.005)
+            version_locks.wait_for_lock(file.fileno(), self.root / LOCK, is_shared=is_shared)
             try:
                 yield
             finally:
                 locks.unlock(file.fileno())  # Another thread may have forked meanwhile.
+
+
+def split_hash(typed: str) -> tuple[str, str]:
+    """Split NAME@HASH into the name and the manifest id. The id is empty for any other text."""
+    match = re.fullmatch(r"(.+)@([0-9a-f]{64})", typed)
+    return (match[1], match[2]) if match else (typed, "")
+
+
+def is_pinned(typed: str) -> bool:
+    """Whether a name always stands for the same content, as NAME@N and NAME@HASH do."""
+    return split_version(typed)[1] is not None or bool(split_hash(typed)[1])
+
+
+def tag_mark(tag: str) -> str:
+    """Return the mark of a tag. It is a digest, because some file systems ignore case."""
+    return f"{_TAG_PREFIX}{short_digest(tag)}"
+
+
+def _marks_in(directory: Path) -> set[str] | None:
+    """Return the marks in a directory, or None if it cannot be listed."""
+    try:
+        with scan_folder(directory) as entries:
+            names = [entry.name for entry in entries]
+    except OSError:
+        return None
+    return {name for name in names if name in (REVOKED, NO_FALLBACK) or name.startswith(_TAG_PREFIX)}
+
+
+def _write_marks(directory: Path, marks: Set[str]) -> None:
+    if (before := _marks_in(directory) or set()) == marks:
+        return
+    for mark in marks - before:
+        with suppress(FileExistsError):
+            create_file(directory / mark, 0o644).close()
+    for mark in before - marks:
+        (directory / mark).unlink(missing_ok=True)
+    sync_folder(directory)
+
+
+def _has_other_manifest(directory: Path, manifest_id: str) -> bool:
+    """Rule a version out without reading its record, which may be large. Release 1.0 has stored no manifests."""
+    return not os.path.exists(f"{directory}/{MANIFEST}/{manifest_id}") and os.path.exists(
+        f"{directory}/{MANIFEST}"
+    )
+
+
+def is_unused(version: StoredVersion) -> bool:
+    """Whether a version was not requested in the last day, and no running program has locked it. Raises OSError."""
+    return _is_expired(version) and not version_locks.is_in_use(version.content_directory)
 
 
 def _is_expired(version: StoredVersion) -> bool:

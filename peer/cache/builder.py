@@ -45,14 +45,15 @@ from trimaran.version_cache import (
     FILES,
     FORMAT_FILE,
     LOCK,
+    MANIFEST,
     RECORD,
     CachedFile,
     StoredVersion,
     VersionRecord,
     remove_read_only,
 )
+from trimaran.version_locks import create_lock_file
 
-MANIFEST: Final = "manifest"
 CHUNK_LISTS: Final = f"{MANIFEST}/chunk-lists"
 _MARKER_TEXT: Final = (
     b"This directory is a cache of Trimaran. The users who may read this file may read new shares.\n"
@@ -226,6 +227,7 @@ class CacheBuilder:
         """Move the durable files out of a staging folder, where they are named by hash, and write the record."""
         make_own_folder(self._directory)
         self._root.mkdir(exist_ok=True)
+        create_lock_file(self._root.parent)
         self._save_manifest()
         self._set_folder_modes(0o755)
         # A modification gets a later time than this, and rounding to one or two seconds leaves it unchanged.

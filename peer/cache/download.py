@@ -38,7 +38,7 @@ from trimaran.hints import command_line
 from trimaran.system import locks
 from trimaran.system.files import open_for_update
 from trimaran.tasks import cancel_and_wait, finish_in_thread
-from trimaran.version_cache import LOCK, StoredVersion, VersionCache, short_digest
+from trimaran.version_cache import LOCK, REVOKED, StoredVersion, VersionCache, short_digest
 
 PROGRESS_SECONDS: Final = 0.5
 SOURCES_MAX: Final = 8  # The most recently used versions in which unchanged content is looked for.
@@ -73,11 +73,23 @@ class CacheDownload:
 
     def find(self) -> StoredVersion | None:
         """Return the version as far as it is cached. Blocks."""
-        wanted = self._group.id, self._version.manifest_id
-        versions = self._cache.versions(self._share, number=self._version.version)
-        return next(
-            (found for found in versions if (found.record.group_id, found.record.manifest_id) == wanted), None
-        )
+        for found in self._cache.versions(self._share, number=self._version.version):
+            if (found.record.group_id, found.record.manifest_id) != (
+                self._group.id,
+                self._version.manifest_id,
+            ):
+                continue
+            if not self._is_revoked(found):
+                return found
+            # It has a purged file, and a program may still be using it. The other files get a directory of their own.
+            if found.directory == self._directory:
+                name = f"{self._version.version}-{short_digest(found.directory.name)}"
+                self._directory = self._content_directory = self._share / name
+                return self.find()
+        return None
+
+    def _is_revoked(self, version: StoredVersion) -> bool:
+        return REVOKED in self._cache.marks(version)
 
     @asynccontextmanager
     async def locked(self) -> AsyncIterator[None]:
@@ -187,7 +199,8 @@ class CacheDownload:
         manifest = await self._downloads.fetch_manifest(self._version, patience_seconds)
         withdrawn = await self._offers.withdrawn_content(self._group, self._version.share_id)
         if cached is None:
-            cached = self._same_content = await finish_in_thread(find_same_content, manifest, sources)
+            usable = (source for source in sources if not self._is_revoked(source))
+            cached = self._same_content = await finish_in_thread(find_same_content, manifest, usable)
         if cached is not None:
             self._content_directory = cached.content_directory
             await asyncio.to_thread(os.utime, self._content_directory)  # This keeps it from being evicted.

@@ -17,8 +17,9 @@ from typing import Final
 import msgspec
 from msgspec import Struct
 
-from peer.cache.builder import MANIFEST, import_chunk_lists
+from peer.cache.builder import import_chunk_lists
 from peer.cache.cluster_pins import update_ca_pins
+from peer.cache.marks import Marks
 from peer.download.download import matches_listing
 from peer.home.records import GroupKey
 from peer.manifest import Manifest
@@ -31,7 +32,7 @@ from peer.tracker.group_view import GroupView
 from trimaran.errors import TrimaranError
 from trimaran.home import home_ca_pins
 from trimaran.tasks import assert_on_event_loop, finish_in_thread, wait_for_event
-from trimaran.version_cache import StoredVersion, VersionCache, VersionRecord
+from trimaran.version_cache import MANIFEST, StoredVersion, VersionCache, VersionRecord
 
 log = logging.getLogger("trimaran.peer.cache")
 
@@ -100,7 +101,7 @@ class _GroupFiles:
 
 @dataclass(eq=False)
 class ServedVersions:
-    """The versions in the caches that this home has used or is configured with. `run` keeps them served. Use only from the event loop."""
+    """The versions in the caches that this home has used or is configured with. `run` keeps them served and marked. Use only from the event loop."""
 
     _agent: TrackerAgent
     _store: Store
@@ -114,14 +115,14 @@ class ServedVersions:
         self._known: dict[Path, StoredVersion] = {}  # All versions of this cluster, by directory.
         self._served: dict[Path, _ServedVersion] = {}
         self._must_scan = asyncio.Event()
+        self.marks = Marks(self._agent, self._store, self._offers)
         self._agent.views.subscribe(self._view_changed)
 
     def open(self, root: Path) -> tuple[VersionCache, str | None]:
         """Return a cache that shows only this cluster's versions, and the current pin of its CA if known. Blocks."""
         pins = update_ca_pins(self._store.home, self._ca)
-        return VersionCache(root, home_ca_pins(self._store.home.folder, root) | set(pins)), next(
-            iter(pins), None
-        )
+        home = self._store.home.folder
+        return VersionCache(root, home_ca_pins(home, root) | set(pins), home), next(iter(pins), None)
 
     def watch(self, root: Path) -> None:
         """Look for versions in a cache soon, and from then on."""
@@ -150,6 +151,10 @@ class ServedVersions:
             version for version in versions if (version.record.group, version.record.name) == (group, name)
         ]
 
+    def find_in(self, cache: VersionCache, group: str, name: str) -> list[StoredVersion]:
+        """Return a share's versions in one cache, least recently used first. Blocks."""
+        return cache.versions(cache.share_directory(group, name), known=self._known)
+
     def _roots(self) -> set[str]:
         own = filter(None, (self._store.home.default_cache, self._configured_root))
         return {*self._saved.roots, *self._new_roots, *(root.as_posix() for root in own)}
@@ -161,6 +166,7 @@ class ServedVersions:
         self._known = {version.directory: version for version in versions}
         changed = [served for path, served in before.items() if path not in self._known]
         self._drop(changed)
+        await self.marks.follow_views(versions)
         changed += [
             served for served in list(self._served.values()) if served.suspects and await _verify(served)
         ]

@@ -8,13 +8,18 @@ from pathlib import Path
 from typing import Any
 
 from testkit.peers.devices import Device
+from trimaran import version_locks
 from trimaran.version_cache import PROTECTED_SECONDS
 
 MIB = 1 << 20
 
 
 async def cached(device: Device, shared: str, **options: Any) -> Path:
-    return await device.call(lambda client: client.cached_path(shared, **options))
+    """Call `cached_path` like a program that then ends."""
+    try:
+        return await device.call(lambda client: client.cached_path(shared, **options))
+    finally:
+        version_locks.release_all()
 
 
 async def cached_numbers(device: Device) -> set[int]:

@@ -86,6 +86,7 @@ def test_a_new_pod_prints_a_path_and_serves_the_cache_that_it_has_inherited(
     ana.stop()
 
     assert new.cli.answer("cache", "path", "crew/model@1/weights")["path"] == str(directory / "weights")
+    assert new.cli.answer("cache", "path", "crew/model", "--at", "today")["path"] == str(directory)
     new.start()
     assert load(later.cli, "crew/model@1").stdout == "first\n"
     assert new.cli.answer("verify", "crew/model")["done_bytes"] == len("first")
@@ -93,6 +94,16 @@ def test_a_new_pod_prints_a_path_and_serves_the_cache_that_it_has_inherited(
     deployment.kill_tracker()
     fallback = new.cli.run("cache", "path", "crew/model")
     assert fallback.stdout == printed and "may be outdated" in fallback.stderr
+
+
+def test_sha256sum_checks_what_get_prints(deployment: Deployment, tmp_path: Path) -> None:
+    ana = deployment.owner
+    ana.share(write_files(ana.folder / "model", {"weights": "first", "a folder/é\u00a0.txt": "second"}))
+    command = (
+        f"{Path(sys.executable).parent}/trimaran get crew/model --checksum -o out | sha256sum --strict -c"
+    )
+    checked = subprocess.check_output(["sh", "-c", command], cwd=tmp_path, env=ana.cli.environment, text=True)
+    assert checked.splitlines() == ["out/model/a folder/é\u00a0.txt: OK", "out/model/weights: OK"]
 
 
 def test_a_cache_keeps_the_models_of_two_clusters_apart(tmp_path: Path) -> None:
@@ -155,7 +166,7 @@ def test_a_home_whose_daemon_runs_on_another_machine_says_so(deployment: Deploym
 def test_the_guide(deployment: Deployment, tmp_path: Path) -> None:
     numpy, safetensors = pytest.importorskip("numpy"), pytest.importorskip("safetensors.numpy")
     ana = deployment.owner
-    serve, parts = re.findall(r"```python\n(.*?)```", GUIDE, re.DOTALL)
+    serve, parts, lock = re.findall(r"```python\n(.*?)```", GUIDE, re.DOTALL)
     work = write_files(
         tmp_path / "work", {"serve.py": serve, "model/config.json": "{}", "model/onnx/model.onnx": "graph"}
     )
@@ -188,21 +199,19 @@ def test_the_guide(deployment: Deployment, tmp_path: Path) -> None:
         )
         assert served() == "['good']"
         train("bad")
-        run(ana.cli, commands("models", "Publish the next version"))
-        assert served() == "['bad']"
-        promotion = commands("models", "Promote a tested version")
-        for number, name in (("2", "bad"), ("1", "good")):
-            run(ana.cli, promotion.replace("@2", f"@{number}"))
-            stable = run(
-                server, "trimaran cache path crew/model-stable --quiet", TRIMARAN_KEY_FILE="crew.key"
-            )
-            assert list(safetensors.load_file(Path(stable.strip(), "model.safetensors"))) == [name]
-        run(ana.cli, commands("models", "Roll back") + commands("models", "Roll back", 1))
+        run(ana.cli, commands("models", "Release the next version"))
         assert served() == "['good']"
+        run(ana.cli, commands("models", "Release the next version", 1))
+        assert served() == "['bad']"
+        run(ana.cli, commands("models", "Roll back"))
+        assert served() == "['good']"
+        run(ana.cli, commands("models", "Roll back", 1))
+        (work / "lock.py").write_text(lock)
+        run(server, "python lock.py", TRIMARAN_KEY_FILE="crew.key")
         assert "model.safetensors" in run(
             server, commands("models", "Give a server a path").replace("vllm serve", "ls")
         )
-        assert "crew/model@3" in run(server, commands("models", "Manage the space"))
+        assert "crew/model@1" in run(server, commands("models", "Manage the space"))
 
         # No container engine runs here, so the Dockerfile's own step runs in a shell, with other paths.
         (step,) = re.findall(r"target=/run/build \\\n(.*?)\nUSER", GUIDE, re.DOTALL)
@@ -237,7 +246,7 @@ def test_the_guide(deployment: Deployment, tmp_path: Path) -> None:
         service = {"TRIMARAN_HOME": "", "HOME": str(tmp_path / "root"), "XDG_DATA_HOME": ""}
         (tmp_path / "root").mkdir(mode=0o700)
         assert "['good']" in run(colleague, "python nobody.py", **service)
-        (work / "missing.py").write_text(AS_NOBODY + serve.replace("crew/model", "crew/model@9"))
+        (work / "missing.py").write_text(AS_NOBODY + serve.replace("@stable", "@9"))
         assert "crew/model@9 is not in the cache" in run(colleague, "! python missing.py")
 
         (work / "plant.py").write_text(

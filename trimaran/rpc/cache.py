@@ -23,7 +23,7 @@ class Cache(RpcNamespace):
         self._options = options
 
     def clear(self, *, in_use: bool = False) -> builtins.list[r.CachedVersion]:
-        """Remove the versions that were not used in the last day, or with `in_use` all of them, and return them."""
+        """Remove the versions that no program is using or has requested in the last day, and return them. `in_use` removes all."""
         with cache_errors():
             return [version.report() for cache in self._caches() for version in cache.clear(in_use=in_use)]
 
@@ -57,11 +57,13 @@ class Cache(RpcNamespace):
         on_progress: r.OnProgress | None,
         directory: str = "",
         patterns: Sequence[str] = (),
+        on_confirmed: Callable[[int], None] | None = None,
     ) -> str:
         """Download the files of a version that match `patterns` unless they are cached, and return their directory.
 
-        None is the current version. `directory` is the cache, by default the one in the home. Raises
-        `UnavailableError` if no tracker confirms which version is current, even if one was downloaded.
+        Without `number`, `name` is NAME, NAME@TAG or NAME@HASH. `on_confirmed` receives the number once a tracker has
+        named it. `directory` is the cache, by default the one in the home. Raises `UnavailableError` if no tracker
+        confirms the current or the tagged version, even if one was downloaded.
         """
 
     @rpc()

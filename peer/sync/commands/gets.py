@@ -7,7 +7,6 @@ download continues when its command ends, and resumes after a restart of the dae
 from __future__ import annotations
 
 import asyncio
-import hashlib
 import math
 import time
 from contextlib import suppress
@@ -25,12 +24,11 @@ from peer.download.snapshot import swarm_snapshot
 from peer.errors import path_as_utf8
 from peer.home.records import GetRequest, GroupKey, Selection
 from peer.sharing.fetcher import NO_PEER_ONLINE
-from peer.storage.index import TrashReason
 from peer.storage.plan import Selector
-from peer.storage.trash import location
 from peer.storage.unsafe_paths import first_unsafe_path
 from peer.sync import errors
 from peer.sync.binding import Binder
+from peer.sync.commands.download_results import describe_download
 from peer.sync.planning.situation import Confirm, Failure, Get, Status, Step, Update
 from peer.sync.receive.job import UpdateResult
 from peer.sync.state import transitions
@@ -101,6 +99,7 @@ class Gets:
         target, started_at = self.target(group, name, folder), time.monotonic()
         selection = Selection(tuple(options.only))
         Selector(selection)  # This raises for an invalid pattern.
+        is_new_path = not await asyncio.to_thread(target.exists)
         version, key = await self._find_version(group, name, target, number)
         if options.only and version.kind == "file":
             raise errors.nothing_selected(share_label(version))
@@ -115,6 +114,8 @@ class Gets:
         while True:
             async with self._copies.request_lock((group, name)):
                 live = await self._working_copy(key, version, target)
+                if (synced := live.own_folder) is not None and synced.tag:
+                    raise errors.already_synced(target, synced)  # The mirror must keep the tagged version.
                 if not _must_wait(live, request):
                     break
             on_progress(_waiting(version, "queued", "waiting for another download into this folder"))
@@ -145,14 +146,13 @@ class Gets:
             raise
         finally:
             live.listeners.remove(on_progress)
-        progress = result.download.progress()
-        on_progress(
-            replace(
-                progress, state=State.COMPLETE, done_bytes=progress.size_bytes, reason_code="", message=""
-            )
-        )
-        return await asyncio.to_thread(
-            _result_of, live, result, progress, options, time.monotonic() - started_at
+        return await describe_download(
+            live.copy,
+            result,
+            options,
+            on_progress,
+            seconds=time.monotonic() - started_at,
+            is_new_path=is_new_path,
         )
 
     async def stop(self, group: str, name: str, *, discards: bool) -> None:
@@ -380,44 +380,4 @@ def _waiting(version: t.FileView, code: str, reason: str) -> Progress:
         size_bytes=version.size_bytes,
         reason_code=code,
         message=reason,
-    )
-
-
-def _result_of(
-    live: LiveCopy, result: UpdateResult, progress: Progress, options: DownloadOptions, seconds: float
-) -> DownloadResult:
-    """Describe a finished download. If it selected one file of a folder, the path is that file's. Blocks."""
-    copy, download, manifest = live.copy, result.download, result.download.manifest
-    assert manifest is not None
-    path, is_file = Path(copy.path), manifest.kind == "file"
-    if options.only and not is_file:
-        selector = Selector(Selection(tuple(options.only)))
-        selected = [entry.path for entry in manifest.files if selector.selects(f"/{entry.path}")]
-        if is_file := len(selected) == 1:
-            path /= selected[0]
-    sha256 = None
-    if options.checksum and is_file:
-        with path.open("rb") as file:
-            sha256 = hashlib.file_digest(file, "sha256").hexdigest()
-    received_bytes = sum(source.bytes for source in download.sources.values())
-    changes = [row for row in result.trashed if row.reason is TrashReason.CHANGED]
-    return DownloadResult(
-        group=copy.group.name,
-        name=copy.name,
-        path=path.as_posix(),
-        size_bytes=download.size_bytes,
-        manifest_id=manifest.id,
-        version=download.version.version,
-        verified=True,
-        seconds=round(seconds, 6),
-        received_bytes=received_bytes,
-        reused_bytes=max(0, download.size_bytes - received_bytes),
-        sources=progress.sources,
-        sha256=sha256,
-        trash_path=location(changes[0]).as_posix() if changes else None,
-        is_own_copy=result.is_own_copy,
-        trashed=len(result.trashed),
-        trashed_changes=[(copy.parent / row.path).as_posix() for row in changes],
-        unsafe_paths=result.unsafe_paths,
-        outdated_files=result.outdated_files,
     )

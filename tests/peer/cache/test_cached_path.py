@@ -44,7 +44,6 @@ async def test_versions_are_separate_and_share_what_is_unchanged(devices: Device
     assert 0 < await uploaded_bytes(ana) < 2 * MIB
     assert await ben.transfers.list() == []
 
-    await ana.rm("boats/model@1")
     await ben.stop()  # Any call to its daemon now fails.
     assert await cached(ben, "boats/model@1") == first
 
@@ -135,24 +134,25 @@ async def test_a_damaged_version_is_downloaded_again(devices: Devices, tmp_path:
     assert read(await cached(ana, "boats/model@1")) == read(model)
 
 
-async def test_an_unavailable_version_falls_back_to_one_that_is_not_withdrawn(
+async def test_an_older_version_is_returned_only_while_no_tracker_answers(
     devices: Devices, tmp_path: Path
 ) -> None:
-    ana, ben = await devices.add("ana"), await devices.add("ben", timings=fast(give_up_seconds=5))
+    ana, ben = await devices.add("ana"), await devices.add("ben", timings=fast(give_up_seconds=2))
     for weights in ("good", "poisoned"):
         await ana.share(write(tmp_path / "model", weights=weights), replace=True)
         await cached(ben, "boats/model")
     await ana.share(write(tmp_path / "model", weights="fixed"), replace=True)
     await ana.rm("boats/model@2")
     await ana.stop()
+    with pytest.raises(trimaran.errors.UnfinishedError):
+        await cached(ben, "boats/model")
+    await unreachable(devices.trackers)
     with pytest.warns(UserWarning, match="Using the cached boats/model@1"):
         assert read(await cached(ben, "boats/model")) == {"weights": b"good"}
-    with pytest.raises(trimaran.errors.UnfinishedError):
-        await cached(ben, "boats/model@3")
 
 
 async def test_a_deleted_share_is_no_fallback_for_its_successor(devices: Devices, tmp_path: Path) -> None:
-    ana, ben = await devices.add("ana"), await devices.add("ben", timings=fast(give_up_seconds=5))
+    ana, ben = await devices.add("ana"), await devices.add("ben", timings=fast(give_up_seconds=2))
     await ana.share(write(tmp_path / "old/model", weights="poisoned"))
     backdate(await cached(ben, "boats/model"), 2)
     await ana.rm("boats/model")
@@ -164,25 +164,26 @@ async def test_a_deleted_share_is_no_fallback_for_its_successor(devices: Devices
 
 
 async def test_a_restored_share_is_a_fallback_again(devices: Devices, tmp_path: Path) -> None:
-    ana, ben = await devices.add("ana"), await devices.add("ben", timings=fast(give_up_seconds=5))
+    ana, ben = await devices.add("ana"), await devices.add("ben", timings=fast(give_up_seconds=2))
     await ana.share(model := write(tmp_path / "model", weights="first"))
     first = await cached(ben, "boats/model")
 
     async def delete_and_restore() -> None:
         await ana.rm("boats/model")
         await fails("not-found", cached(ben, "boats/model"))
-        assert VersionCache(ben.home / "version-cache").find("boats", "model", None) is None
+        assert VersionCache(ben.home / "version-cache").find("boats", "model") is None
         await ana.call(lambda client: client.restore("boats/model"))
 
     await delete_and_restore()
     assert await cached(ben, "boats/model") == first
-    assert VersionCache(ben.home / "version-cache").find("boats", "model", None) is not None
+    assert VersionCache(ben.home / "version-cache").find("boats", "model") is not None
 
     await delete_and_restore()
     await ana.share(write(model, weights="second"), replace=True)
     await ana.stop()
-    with pytest.warns(UserWarning, match="Using the cached boats/model@1"):
-        assert await cached(ben, "boats/model") == first
+    with pytest.raises(trimaran.errors.UnfinishedError):
+        await cached(ben, "boats/model")
+    assert VersionCache(ben.home / "version-cache").find("boats", "model") is not None
 
 
 async def test_every_call_during_an_outage_warns_unless_it_is_pinned(

@@ -24,7 +24,7 @@ from testkit.peers.cached import MIB, backdate, cached, cached_numbers, overwrit
 from testkit.peers.devices import Devices, fails, fast
 from testkit.tls import ca_file
 from testkit.waiting import until
-from trimaran import version_cache
+from trimaran import version_cache, version_locks
 from trimaran.errors import UsageError
 from trimaran.reports import Progress
 from trimaran.system import locks
@@ -61,7 +61,7 @@ async def test_a_home_continues_the_download_of_one_that_has_stopped(
     assert read(await waiting) == read(source) and await uploaded_bytes(ana) < 9 * MIB
 
 
-async def test_a_frozen_holder_of_a_lock_blocks_neither_hits_nor_the_fallback(
+async def test_a_frozen_holder_of_a_lock_blocks_no_hit_and_fails_a_download(
     devices: Devices, tmp_path: Path
 ) -> None:
     ana = await devices.add("ana", timings=fast(give_up_seconds=1))
@@ -71,8 +71,8 @@ async def test_a_frozen_holder_of_a_lock_blocks_neither_hits_nor_the_fallback(
     with (first.parents[1] / "lock").open() as share, (first.parents[2] / "lock").open("a") as cache:
         locks.lock(share.fileno())
         locks.lock(cache.fileno())
-        with pytest.warns(UserWarning, match="boats/model@1.*Another process is downloading"):
-            assert await cached(ana, "boats/model") == first
+        await fails("cache-locked", cached(ana, "boats/model"))
+        assert await cached(ana, "boats/model@1") == first
 
 
 async def test_an_edit_reaches_no_other_version_and_is_undone(devices: Devices, tmp_path: Path) -> None:
@@ -201,8 +201,8 @@ async def test_a_full_disk_evicts_what_is_not_protected(
     await publish(30 * MIB)  # Evicting everything would not help.
     error = await fails("no-space", cached(ben, "boats/model@4"))
     assert str(small_disk) in error.message and "cache clear" in error.hint
-    with pytest.warns(UserWarning, match="boats/model@3.*does not fit into the cache"):
-        assert await cached(ben, "boats/model") == third
+    await fails("no-space", cached(ben, "boats/model"))
+    assert await cached(ben, "boats/model@3") == third
 
     await publish(14 * MIB)  # The third version is in use now.
     await fails("no-space", cached(ben, "boats/model@5"))
@@ -230,9 +230,27 @@ async def test_a_full_disk_evicts_versions_of_the_last_day(
     assert await cached_numbers(ben) == ({4, 5, 6} if kept_by == "nothing" else {1, 4, 5, 6})
 
     # Only the two most recent versions could make space for this one.
-    with pytest.warns(UserWarning, match="does not fit"):
-        assert await follow(12 * MIB) == newest
+    await fails("no-space", follow(12 * MIB))
     assert {5, 6} <= await cached_numbers(ben)
+
+
+@needs_root
+async def test_a_full_disk_fails_the_download_rather_than_a_running_program(
+    devices: Devices, tmp_path: Path, small_disk: Path
+) -> None:
+    ana, ben = await devices.add("ana"), await devices.add("ben")
+    use_cache(small_disk, ben)
+    for _ in range(3):
+        await ana.share(write(tmp_path / "model", weights=os.urandom(5 * MIB)), replace=True)
+        await cached(ben, "boats/model")
+    await ana.share(write(tmp_path / "model", weights=os.urandom(5 * MIB)), replace=True)
+    first = version_cache.VersionCache(small_disk).versions()[0]
+    with version_locks.lock_file(first.directory).open() as file:
+        locks.lock(file.fileno(), is_shared=True)
+        await fails("no-space", cached(ben, "boats/model"))
+        assert await cached_numbers(ben) == {1, 2, 3}
+    await cached(ben, "boats/model")
+    assert await cached_numbers(ben) == {2, 3, 4}
 
 
 @needs_root
@@ -322,11 +340,9 @@ async def test_a_full_home_evicts_nothing_from_another_disk(
     monkeypatch.setattr(
         ben.internals.engine.home, "save_manifest", Mock(side_effect=OSError(errno.ENOSPC, "full"))
     )
-    with (
-        disk_space(total_bytes=1 << 30, free_bytes=0, below=ben.home),
-        pytest.warns(UserWarning, match="no space"),
-    ):
-        assert await cached(ben, "boats/model") == first
+    with disk_space(total_bytes=1 << 30, free_bytes=0, below=ben.home):
+        await fails("no-space", cached(ben, "boats/model"))
+    assert read(first) == {"weights": b"1"}
 
 
 async def test_a_version_that_cannot_be_deleted_fails_no_download(

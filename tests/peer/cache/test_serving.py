@@ -80,7 +80,7 @@ async def test_a_new_home_serves_and_updates_a_cache_that_another_has_filled(
 
 
 @pytest.mark.parametrize("end", ["withdrawal", "deletion", "withdrawal while offline"])
-async def test_an_unlisted_version_is_not_served_but_stays_readable(
+async def test_an_unlisted_version_is_not_served_but_its_files_stay(
     devices: Devices, tmp_path: Path, end: str
 ) -> None:
     ana, ben = await devices.add("ana"), await devices.add("ben")
@@ -98,7 +98,7 @@ async def test_an_unlisted_version_is_not_served_but_stays_readable(
     await devices.until_not_served(ben, version.manifest_id)
 
     assert not await can_read(ben, version, ben)
-    assert await cached(ben, "boats/model@1") == directory and read(directory) == content
+    assert read(directory) == content
 
 
 async def test_publishing_a_withdrawn_version_again_gets_nothing_from_a_cache(

@@ -15,6 +15,7 @@ from trimaran.settings import key_in_environment
 from trimaran_cli.commands.common.arguments import Patterns, SharedName, Yes
 from trimaran_cli.commands.common.last_copies import note_last_copies
 from trimaran_cli.commands.common.prompts import confirm
+from trimaran_cli.commands.common.versions import At, version_at
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.progress import ProgressDisplay
 
@@ -22,16 +23,18 @@ app = App(name="cache", help="Download, list and remove the versions that server
 
 
 @app.command
-def path(shared: SharedName, /, *, include: Patterns = (), common: CommonOptions = DEFAULTS) -> None:
+def path(
+    shared: SharedName, /, *, at: At = None, include: Patterns = (), common: CommonOptions = DEFAULTS
+) -> None:
     """Print the read-only directory of a version, after downloading it unless it is cached.
 
-    This is `trimaran.cached_path` for servers that take a path. Name GROUP/NAME for the current version, GROUP/NAME@N for another, or add /PATH for a part. The directory stays for at least a day. To serve the cache to the group, run `start` first.
+    This is `trimaran.cached_path` for servers that take a path. Name GROUP/NAME for the current version, add @N, @TAG or @HASH for another, and /PATH for a part. The directory stays for at least a day. To serve the cache to the group, run `start` first.
 
-    If the current version is unavailable, the newest cached one is printed with a warning.
+    While no tracker is reachable, the newest cached version, or the one that last had the tag, is printed with a warning.
 
     For example:
 
-        trimaran cache path crew/model
+        trimaran cache path crew/model@stable
         trimaran cache path crew/model@3 --include '*.safetensors'
 
     Args:
@@ -39,12 +42,17 @@ def path(shared: SharedName, /, *, include: Patterns = (), common: CommonOptions
     """
     key, out = key_in_environment(), common.output
 
-    def connect() -> Cache:
+    def logged_in() -> CommonOptions:
         if not key:
-            return common.client.cache
+            return common
         common.client.account.use_key(key)
-        return common.reloaded().client.cache
+        return common.reloaded()
 
+    def connect() -> Cache:
+        return logged_in().client.cache
+
+    if at is not None:
+        shared = version_at(logged_in(), shared, at)
     with warnings.catch_warnings(record=True) as caught, ProgressDisplay(out) as display:
         warnings.simplefilter("always", UserWarning)
         found = find_or_fetch(
@@ -90,7 +98,7 @@ def _describe_size(version: CachedVersion, original: CachedVersion) -> str:
 
 @app.command
 def clear(*, in_use: bool = False, yes: Yes = False, common: CommonOptions = DEFAULTS) -> None:
-    """Remove the cached versions that were not used in the last day.
+    """Remove the cached versions that no program is using or has requested in the last day.
 
     On a terminal, you are asked first if the cache may have the last copy of a version that the group lists.
 
@@ -109,7 +117,7 @@ def clear(*, in_use: bool = False, yes: Yes = False, common: CommonOptions = DEF
     common.output.result(removed, f"Removed {format_count(len(removed), 'version')} from the cache.")
     if kept := cache.list():
         common.output.text_note(
-            f"Kept {format_count(len(kept), 'version')} used in the last day. "
+            f"Kept {format_count(len(kept), 'version')} in use, or used in the last day. "
             f"To remove all: {command_line('cache clear', in_use=True)}"
         )
     _note_unfinished(cache, common)

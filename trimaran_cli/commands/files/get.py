@@ -1,7 +1,10 @@
 from __future__ import annotations
 
+import os
+import sys
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Annotated
@@ -34,6 +37,7 @@ from trimaran_cli.progress import ProgressDisplay
 from .cat import write_to_stdout
 
 CALLS_MAX = 200  # The limit on concurrent downloads. Each needs a thread and a socket.
+EXTRA_PATHS_SHOWN_MAX = 20
 
 
 def get(
@@ -72,8 +76,8 @@ def get(
         group: Share a downloaded torrent with this group.
         include: Download only these files of a folder, as in a .gitignore. May be repeated.
         seed: Keep seeding afterwards: until `stop`, or for a send link until Ctrl-C.
-        replace: Update an existing copy. Local changes go to the trash.
-        checksum: Print the SHA-256 of each file, too.
+        replace: Update an existing copy. Local changes go to the trash. Added files stay, and are named.
+        checksum: Print the SHA-256 of each file, for `sha256sum -c`. The summary then goes to stderr.
     """
     out = common.output
     rate = parse_rate(limit_download) if limit_download else None
@@ -274,7 +278,7 @@ def _summary(report: DownloadResult | TorrentResult) -> str:
 
 def _print_report(out: Output, report: DownloadResult) -> None:
     document = msgspec.to_builtins(report)
-    for field in ("sha256", "is_own_copy", "trash_path"):
+    for field in ("sha256", "checksums", "is_own_copy", "trash_path"):
         if not getattr(report, field):
             del document[field]
     lines = [_summary(report)]
@@ -296,6 +300,13 @@ def _print_report(out: Output, report: DownloadResult) -> None:
         lines.append(
             f"  The folder has {format_count(report.outdated_files, 'file')} of another version. To update all: {whole}"
         )
+    if report.extra_paths:
+        lines.append(
+            f"  Warning: the folder also has {format_count(len(report.extra_paths), 'path')} that the version lacks:"
+        )
+        lines += [f"    {path}" for path in report.extra_paths[:EXTRA_PATHS_SHOWN_MAX]]
+        if len(report.extra_paths) > EXTRA_PATHS_SHOWN_MAX:
+            lines.append("    To list all, add --json.")
     if report.received_bytes and report.seconds > 0:
         rate = format_rate(report.received_bytes / report.seconds)
         lines.append(f"  received {format_size(report.received_bytes)} at {rate}")
@@ -309,6 +320,22 @@ def _print_report(out: Output, report: DownloadResult) -> None:
             f"  from {sender}: {format_size(source.bytes)} ({percentage}), "
             f"{format_count(source.pieces, 'piece')}, {source.path}"
         )
-    if report.sha256:
-        lines.append(f"  sha256 {report.sha256}")
-    out.result(document, lines)
+    if checksums := {"": report.sha256} if report.sha256 else report.checksums:
+        out.text_note(*lines)
+        out.result(document, partial(_print_checksums, Path(report.path), checksums))
+    else:
+        out.result(document, lines)
+
+
+def _print_checksums(root: Path, checksums: dict[str, str]) -> None:
+    """Print lines that `sha256sum -c` can check in the working directory."""
+    with suppress(ValueError, OSError):
+        root = root.relative_to(Path.cwd())
+    for path, checksum in checksums.items():
+        name = (root / path).as_posix()
+        name = "./-" if name == "-" else name  # `sha256sum` would read stdin.
+        # The names of a share have no control characters, and any other escape would name another file.
+        escaped = name.replace("\\", "\\\\").replace("\n", "\\n").replace("\r", "\\r")
+        prefix = "" if escaped == name else "\\"
+        sys.stdout.buffer.write(os.fsencode(f"{prefix}{checksum}  {escaped}\n"))
+    sys.stdout.buffer.flush()
