@@ -84,7 +84,7 @@ def ben(ana: Person, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Perso
         ben.run("stop")
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def fs(ben: Person) -> Any:
     return fsspec.filesystem("trimaran")
 
@@ -358,7 +358,10 @@ def test_open_files_and_urls_stay_pinned_to_their_version(
     assert str(ben.home).encode() in pickle.dumps(fsspec.filesystem("trimaran", home=str(ben.home)))
 
     share(ana, write_content(tmp_path / "2", {"a": b"new a", "c": b"new c"}), "parts")
-    assert fs.cat("crew/parts/*") == {"crew/parts/a": b"new a", "crew/parts/c": b"new c"}
+    assert fsspec.filesystem("trimaran").cat("crew/parts/*") == {
+        "crew/parts/a": b"new a",
+        "crew/parts/c": b"new c",
+    }
     assert fsspec.url_to_fs("trimaran://crew/parts")[0].exists("crew/parts/c")
     its_copy, of_url = pickle.loads(pickled)
     assert (file.read(), its_copy.read(), of_url.cat("crew/parts/b")) == (b"ld a", b"ld a", b"old b")
@@ -372,14 +375,68 @@ def test_open_files_and_urls_stay_pinned_to_their_version(
     assert of_url.cat("crew/parts/a") == b"new a"
 
 
+LISTINGS: dict[str, Callable[[Any, str], object]] = {
+    "ls": lambda fs, folder: fs.ls(folder),
+    "find": lambda fs, folder: fs.find(folder),
+    "glob": lambda fs, folder: fs.glob(f"{folder}/*"),
+    "walk": lambda fs, folder: list(fs.walk(folder)),
+}
+
+
+def test_a_listing_and_its_reads_see_one_version(ben: Person, ana: Person, tmp_path: Path) -> None:
+    client = trimaran.connect(ana.home)
+    share(ana, write_content(tmp_path / "1", {"a": b"70", "sub/b": b"30"}), "sums")
+    client.tag("crew/sums", "stable")
+    readers = [
+        (fsspec.filesystem("trimaran"), folder, listing)
+        for folder in ("crew/sums", "crew/sums@stable")
+        for listing in LISTINGS.values()
+    ]
+    unlisted, unpinned = fsspec.filesystem("trimaran"), fsspec.filesystem("trimaran", one_version=False)
+    for fs, folder, listing in [*readers, (unpinned, "crew/sums", LISTINGS["ls"])]:
+        listing(fs, folder)
+    assert unlisted.cat_file("crew/sums/a") == b"70"
+
+    share(ana, write_content(tmp_path / "2", {"a": b"30", "sub/b": b"70", "new/c": b""}), "sums")
+    client.tag("crew/sums", "stable", move=True)
+    assert unlisted.cat_file("crew/sums/a") == unpinned.cat_file("crew/sums/a") == b"30"
+    for fs, folder, listing in readers:
+        on_worker = pickle.loads(pickle.dumps(fs))
+        listing(on_worker, folder)
+        assert fs.du(folder) == 4 and fs.glob(f"{folder}/new/*") == []
+        assert fs.cat(fs.ls(f"{folder}/sub", detail=False)) == {f"{folder}/sub/b": b"30"}
+        assert fs.cat_file(f"{folder}/a") == on_worker.open(f"{folder}/a").read() == b"70"
+        listing(fs, folder)  # A program that looks again sees the new version.
+        assert fs.cat_file(f"{folder}/a") == b"30" and fs.exists(f"{folder}/new/c")
+
+
+def test_urls_take_tags_and_hashes(fs: Any, ana: Person, tmp_path: Path) -> None:
+    client, url = trimaran.connect(ana.home), "trimaran://crew/tagged@stable"
+    for content in (b"old", b"new"):
+        share(ana, write_content(tmp_path / content.decode(), {"a": content, "b": content}), "tagged")
+    client.tag("crew/tagged@2", "stable")
+    assert fs.cat_file(f"crew/tagged@{client.resolve('crew/tagged@1').manifest_id}/a") == b"old"
+    assert not fs.exists("crew/tagged@unknown")
+    with pytest.raises(TrimaranError):
+        fs.exists("crew/tagged@unknown/a")
+    wrapper, folder = fsspec.url_to_fs(f"filecache::{url}")
+    assert wrapper.cat_file(f"{folder}/a") == b"new" and fsspec.url_to_fs(f"filecache::{url}")[0] is wrapper
+    on_workers = [pickle.dumps(file) for file in fsspec.open_files([f"{url}/a", f"{url}/b"])]
+
+    client.tag("crew/tagged@1", "stable", move=True)
+    assert wrapper.cat_file(f"{folder}/b") == b"new"
+    assert [pickle.loads(file).open().read() for file in on_workers] == [b"new", b"new"]
+    assert fsspec.url_to_fs(f"filecache::{url}")[0].cat_file(f"{folder}/a") == b"old"
+
+
 @settings(max_examples=25)
 @given(
     st.lists(
         st.tuples(st.integers(0, 1_600_000), st.sampled_from([0, 1, 2]), st.integers(-1, 300_000)), max_size=6
     )
 )
-def test_seeks_and_reads_agree_with_a_local_file(fs: Any, steps: list[tuple[int, int, int]]) -> None:
-    with fs.open("crew/tree/large") as file, io.BytesIO(LARGE) as local:
+def test_seeks_and_reads_agree_with_a_local_file(ben: Person, steps: list[tuple[int, int, int]]) -> None:
+    with fsspec.filesystem("trimaran").open("crew/tree/large") as file, io.BytesIO(LARGE) as local:
         for offset, whence, size in steps:
             offset = -min(offset, len(LARGE)) if whence == os.SEEK_END else offset >> 4 * whence
             assert file.seek(offset, whence) == local.seek(offset, whence)
