@@ -18,6 +18,7 @@ from peer.download.errors import share_label
 from peer.manifest import FileEntry, Manifest
 from peer.paths import conflict_original_path, covering_path
 from peer.rpc.host import Count, Host, handles
+from peer.rpc.shares.cached_versions import mark_removal
 from peer.rpc.shares.edits import remove_paths
 from peer.rpc.shares.history import earlier_paths, fetch_manifests
 from peer.rpc.shares.references import resolve_reference
@@ -65,9 +66,13 @@ async def remove(host: Host, shared: str) -> t.Done | r.Withdrawal:
         _reject_version(number)
         return await remove_paths(host, group, name, [path], keeps_parents=False)
     parse_shared_name(shared)  # This rejects "NAME/", which may come from an empty variable in a script.
+    result: t.Done | r.Withdrawal
     if number is None:
-        return await host.write(c.RemoveFile(group, name))
-    return await _until_head_is_stable(lambda: _withdraw_version(host, group, name, number))
+        result = await host.write(c.RemoveFile(group, name))
+    else:
+        result = await _until_head_is_stable(lambda: _withdraw_version(host, group, name, number))
+    await mark_removal(host, group, name)
+    return result
 
 
 @handles(Client.purge)
@@ -80,7 +85,9 @@ async def purge(
         _reject_version(number)
         if file_id is not None or orphaned:
             raise usage_error("--file-id and --orphaned are for a whole share. Nothing was changed.")
-        return await _until_head_is_stable(lambda: _purge_paths(host, group, name, [path], on_note))
+        result = await _until_head_is_stable(lambda: _purge_paths(host, group, name, [path], on_note))
+        await mark_removal(host, group, name)
+        return result
     group, name = parse_shared_name(shared)
     if orphaned:
         await (await host.engine()).replicas.purge_orphans(group, name)

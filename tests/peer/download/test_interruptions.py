@@ -207,7 +207,7 @@ async def test_an_unfinished_download_in_a_shared_folder_is_not_shared(
     await cleo.get("boats/folder", tmp_path / "cleos")
     assert [path.name for path in (tmp_path / "cleos/folder").iterdir()] == ["notes"]
     await ben.get("boats/hull.bin", there, down_bytes_per_second=0)
-    assert (await ben.verify("boats/folder")).state is State.COMPLETE
+    assert (await fails("integrity", ben.verify("boats/folder"))).details == (f"added: {there / 'hull.bin'}",)
 
 
 @pytest.mark.parametrize("gone", [False, True])

@@ -457,7 +457,7 @@ async def test_a_replicated_version_stays_whole_when_an_identical_share_is_annou
     engine, inventory = crew["ben"].internals.engine, crew.internals("ben").inventory
     [twin] = [head for head in engine.agent.views.get(inventory.group).shares.values() if head.name == "twin"]
     monkeypatch.setattr(inventory, "locate", lambda *_, **__: ())
-    with pytest.raises(TrimaranError, match="is gone"):
+    with pytest.raises(TrimaranError, match="missing: "):
         await crew["ben"].verify("boats/twin")
     await inventory.announce([twin.file_id])
     assert engine.offers.is_whole((inventory.group, twin.manifest_id))
