@@ -11,7 +11,14 @@ from state_machine.commands import ClaimsResponse as ClaimsResponse
 from state_machine.commands import SyncReportResponse as SyncReportResponse
 from state_machine.schema.fields import FileName, OptionalVersion, PeerId
 from state_machine.schema.operations import ApiResponse, Operation, Page, Route
-from state_machine.schema.views import AssignmentView, ReplicaView, ShareAtRisk, TrackerOfferView, WeakVersion
+from state_machine.schema.views import (
+    AssignmentView,
+    ReplicaView,
+    ShareAtRisk,
+    SourceView,
+    TrackerOfferView,
+    WeakVersion,
+)
 from trimaran.reports import CopyCount, Holder, Rollout, TrackerCandidate
 
 
@@ -29,6 +36,25 @@ class ListCopies(Operation[CopiesResponse]):
     group: str
     name: str
     version: OptionalVersion = None
+
+
+class SourcesResponse(ApiResponse):
+    """The manifest ids of a file's versions, oldest first, and the devices that may have content of them.
+
+    `sources` is null if there are more than 64.
+    """
+
+    file_id: int
+    manifest_ids: list[str]
+    sources: list[SourceView] | None
+
+
+@Route("GET", "/v1/groups/{group}/files/{name}/sources", role="member", allows_keys=True)
+class ListSources(Operation[SourcesResponse]):
+    """List the online and offline devices that may have content of any version of a file."""
+
+    group: str
+    name: str
 
 
 class ReplicasResponse(ApiResponse):

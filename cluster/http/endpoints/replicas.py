@@ -12,16 +12,17 @@ from msgspec.structs import asdict
 from cluster.api import types as t
 from cluster.http.handlers import execute_command, handler
 from cluster.http.pagination import paginate
-from cluster.service.replica_counts import ACCESSES_PER_ROW, file_histories
+from cluster.service.replica_counts import ACCESSES_PER_ROW, COPIES_PER_ROW, file_histories
 from cluster.service.request import Request
 from cluster.service.service import Service
 from state_machine import commands as c
 from state_machine import queries, redundancy
 from state_machine.redundancy import NAMES_SHOWN_MAX
-from state_machine.rules.content.files import find_version
+from state_machine.rules.content.files import find_file, find_version
 from state_machine.rules.content.removed_files import may_see_removed
+from state_machine.sources import SOURCES_MAX, possible_sources
 from state_machine.state.meter import METER
-from state_machine.state.rows import RemovedFile, swarm_key
+from state_machine.state.rows import RemovedFile, file_key, swarm_key
 
 # The work limit per response. The file that crosses the limit is the last one included.
 ASSIGNMENT_ROWS_MAX: Final = 2_000
@@ -43,6 +44,21 @@ async def list_copies(service: Service, request: Request, args: t.ListCopies) ->
     )
     copies = copy_counter.count(name, version, state.swarm_count(key).seeders)
     return t.CopiesResponse(copies=copies, holders=holders, next=cursor)
+
+
+@handler
+async def list_sources(service: Service, request: Request, args: t.ListSources) -> t.SourcesResponse:
+    state, group, name = service.state, args.group, args.name
+    file = find_file(state, group, name)
+    history = state.history(group, name)
+    entry_count = min(state.entry_counts_by_file.get(file_key(group, name), 0), SOURCES_MAX * len(history))
+    scanned_count = len(history) + len(state.members.rows(group)) + entry_count
+    service.row_rate.take(request, scanned_count // COPIES_PER_ROW)
+    return t.SourcesResponse(
+        file_id=file.first_revision,
+        manifest_ids=[version.manifest_id for version in history],
+        sources=possible_sources(state, group, name),
+    )
 
 
 @handler

@@ -8,7 +8,7 @@ from trimaran.client import Client
 from trimaran.errors import Exit, NotFoundError, usage_error
 from trimaran.formatting import format_names, format_size, format_time
 from trimaran.hints import command_line
-from trimaran.reports import Difference, Withdrawal
+from trimaran.reports import Difference, HistoryEntry, Withdrawal
 from trimaran.values import parse_path_in_group, parse_shared_name, split_version
 from trimaran_cli.commands.common.arguments import NonEmpty, SharedName, SharedPath, Yes
 from trimaran_cli.commands.common.prompts import confirm
@@ -64,7 +64,7 @@ def log(
             *([", ".join(change.tags)] if has_tags else []),
             format_time(change.shared_at),
             "" if change.is_deleted else format_size(change.size_bytes),
-            "" if change.is_deleted else change.available,
+            _availability(change),
             format_copies(change.copies),
             change.summary,
             change.message,
@@ -84,6 +84,12 @@ def log(
     empty = " since then." if since else ". Check the spelling of the path."
     common.output.result_table(history.changes, columns, rows, empty=f"{shared} has no versions{empty}")
     common.output.note(*history.warnings)
+
+
+def _availability(change: HistoryEntry) -> str:
+    if change.is_deleted:
+        return ""
+    return "gone" if change.is_gone else change.available
 
 
 def diff(
