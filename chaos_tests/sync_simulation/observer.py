@@ -12,12 +12,14 @@ from cluster.api import types as t
 from peer.manifest import Manifest
 from peer.manifest_folder import ManifestFolder
 from peer.paths import conflict_original_path
+from peer.sharing.gone import GONE
 from peer.sync.exec_hooks import hook_process
 from peer.sync.publish.sender import VersionSender
 from state_machine.schema.withdrawals import Withdrawal
+from trimaran.errors import TrimaranError
 from trimaran.reports import SyncFolder, SyncState
 
-from .device import GROUP, TIMINGS, Device
+from .device import GROUP, SHARE, TIMINGS, Device
 from .files import (
     DIRECTORY,
     EMPTY,
@@ -65,7 +67,6 @@ class Observer:
         self._unconfirmed: dict[int, tuple[Tree, Tree]] = {}
         self._lost_unconfirmed: set[int] = set()  # Version ids.
         self.answer_questions: Callable[[Device], Awaitable[None]] | None = None  # Called during every wait.
-        self._healed_at = 0.0  # When the faults ended for all devices.
 
     def install(self) -> None:
         """Record every manifest that is saved, and check each hook instead of starting its process."""
@@ -133,7 +134,7 @@ class Observer:
             label = f"@{self._versions[version_id].version}"
             self._trace.event("tracker", "loses an unconfirmed version", label)
             self._lost_unconfirmed.add(version_id)
-            self._oracle.lost_unconfirmed(*self._unconfirmed.pop(version_id))
+            self._oracle.repeated(*self._unconfirmed.pop(version_id))
 
     def withdrawn(self, version: t.FileView | None, record: Withdrawal | None) -> None:
         """Note the removal of a version, a purge, or the repetition of either after a restore."""
@@ -378,7 +379,6 @@ class Observer:
 
     async def expect_convergence(self) -> None:
         """Wait until all devices have the head and say so, and then check the result."""
-        self._healed_at = LOOP.now
         if problem := await self._wait(self._obstacle_to_convergence):
             self._trace.fail("no convergence", problem)
         else:
@@ -401,35 +401,15 @@ class Observer:
             return "the share does not exist"
         head = self._tracker.history[-1]
         tree, disks = self._contents.in_version(head), {device: self.read(device) for device in self._devices}
-        # Withdrawing the version that replaced a file brings back the file's earlier content, which may exist nowhere.
-        absent = edits_in(tree).difference(*map(edits_in, disks.values()))
-        files = self._contents.manifests[head.manifest_id].files
-        relocated = {file.path for file in files if file.source_stamp is not None}
-        gone = [
-            path
-            for path, entry in tree.items()
-            if entry.edit in absent
-            and self._oracle.may_be_gone(entry.edit, path, is_relocated=path in relocated)
-        ]
-        if head.era:
-            # A lost version may have renamed a file that was withdrawn meanwhile. Its holders no longer serve it.
-            served = [self._served_edits(device, disk) for device, disk in disks.items()]
-            unserved = self._oracle.withdrawn.difference(absent, *served)
-            gone += [path for path, entry in tree.items() if entry.edit in unserved]
         unblocked = [device for device in disks if not await self._awaits_decision(device)]
+        if problem := await self._resolve_gone_content(head, disks, unblocked):
+            return problem
         for device in unblocked:
-            disk = disks[device]
             for path in self._differences(device, head):
-                is_stuck = any(overlap(path, lost) or device.mode == "mirror" for lost in gone)
-                if is_stuck or is_name_clash(device, disk, tree, path):
+                if is_name_clash(device, disks[device], tree, path):
                     continue
                 if device.mode != "receive-only" or not _is_edited(device, path):
                     return f"{device.name} ({device.mode}) differs from the head at {path}"
-        if gone:
-            if LOOP.now - self._healed_at < PATIENCE_SECONDS:
-                return f"no device has {gone[0]}"
-            self._trace.event("", "lacks overwritten content", gone[0])
-            return ""
         for device in unblocked:
             status, known = await device.status(), device.known_head()
             if status is None or known is None or known.version_id != head.version_id:
@@ -445,6 +425,36 @@ class Observer:
         if head is not self._tracker.history[-1]:
             return "new versions keep appearing"
         return "the head has busy paths" if head.is_busy else ""
+
+    async def _resolve_gone_content(
+        self, head: t.FileView, disks: dict[Device, Tree], devices: list[Device]
+    ) -> str:
+        """If the head lists content that no device has, delete it as a user would, once every folder says that it is gone.
+
+        Return what remains to be done. A false report ends no wait, because nobody acts on it.
+        """
+        tree = self._contents.in_version(head)
+        present = set().union(*(self._served_edits(device, disk) for device, disk in disks.items()))
+        gone = [
+            path
+            for path, entry in sorted(tree.items())
+            if entry.edit not in present | self._blocked | {DIRECTORY.edit, EMPTY}
+            if not any(device.has_content(self._contents.hash_of(entry)) for device in disks)
+        ]
+        if not gone:
+            return ""
+        for device in devices:
+            if any(map(device.syncs, gone)) and not _reports_gone_content(await device.status()):
+                return f"{device.name} ({device.mode}) does not say that {gone[0]} is gone"
+        if head is self._tracker.history[-1]:
+            self._oracle.check_gone(gone[0], tree[gone[0]])
+            user = next(device for device in disks if device.publishes)
+            self._trace.event(user.name, "deletes a file that is gone", gone[0])
+            try:
+                await user.call("client.rm", shared=f"{SHARE}/{gone[0]}")
+            except TrimaranError as error:
+                return f"{gone[0]} cannot be deleted: {error.message}"
+        return f"{gone[0]} is gone"
 
     async def _awaits_decision(self, device: Device) -> bool:
         """Whether a device says that it keeps a lost version, in a case in which it must.
@@ -480,6 +490,12 @@ class Observer:
                 if self.answer_questions is not None:
                     await self.answer_questions(device)
         return obstacle
+
+
+def _reports_gone_content(status: SyncFolder | None) -> bool:
+    if status is None:
+        return False
+    return GONE in [share.code for share in status.skipped] + [path.code for path in status.conflicts]
 
 
 def _is_edited(device: Device, path: str) -> bool:

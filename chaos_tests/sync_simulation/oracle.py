@@ -64,7 +64,6 @@ class Oracle:
         self._restores: list[tuple[t.FileView, Tree]] = []
         # The edits that were concurrent with a restore, at the paths that it has written.
         self._rivals_of_restores: set[int] = set()
-        self._unconfirmed: set[int] = set()  # The edits of the versions that `lost_unconfirmed` has recorded.
         self._in_withdrawn_versions: set[int] = set()
         self._deployed_writes: dict[Device, dict[str, list[Write]]] = {}  # Of each mirror's last deployment.
         self.recorded: set[int] = set()  # The edits whose content is in a record of the present tracker.
@@ -122,11 +121,6 @@ class Oracle:
         for _, entry in before.items() - after.items():
             self._live.pop(entry.edit, None)
 
-    def lost_unconfirmed(self, before: Tree, after: Tree) -> None:
-        """Record that a version was lost before its author knew of it, so that the author publishes its changes again."""
-        self.repeated(before, after)
-        self._unconfirmed |= edits_in(after) - edits_in(before)
-
     def repeated(self, before: Tree, after: Tree) -> None:
         """Record a change as concurrent with everything that has followed its first occurrence."""
         self._record_writes(set(), before, after)
@@ -180,25 +174,6 @@ class Oracle:
             self._writes[path, entry].append(write)
             seen.add(write)
 
-    def may_be_gone(self, edit: int, path: str, *, is_relocated: bool) -> bool:
-        """Whether a version may list content that users have withdrawn, or have overwritten without a snapshot."""
-        if is_relocated and edit in self._in_withdrawn_versions:
-            return True
-        may_return = bool(self.withdrawn) or edit in self._unconfirmed or self._was_moved_unseen(edit, path)
-        return may_return and edit in self._without_snapshot and edit not in self._live
-
-    def _was_moved_unseen(self, edit: int, path: str) -> bool:
-        """Whether an edit is at `path` because it has followed the rename of a user who never had it.
-
-        Such a rename beats a deletion by the edit's author.
-        """
-        writes = self._writes_of(edit)
-        return all(write.path != path for write in writes) and any(
-            is_within(write.path, source) and write not in self._seen[user]
-            for write in writes
-            for user, source, _ in self._renames
-        )
-
     # --- Properties ---
 
     def check_version(self, label: str, tree: Tree) -> None:
@@ -216,6 +191,16 @@ class Oracle:
                 self._fail("withdrawn content returned", where)
             if self._is_false_conflict(path, entry):
                 self._fail("false conflict", where)
+
+    def check_gone(self, path: str, entry: Entry) -> None:
+        """Check a file of the head that no device has, before a user deletes it."""
+        where = f"{path}{entry} in the last version"
+        if entry.edit in self._live:
+            self._fail("lost edit", where)
+        if entry.edit not in self._without_snapshot | self._in_withdrawn_versions | self.withdrawn:
+            self._fail("content not kept", where)
+        if self._removers(path, entry):
+            self._fail("old content returned", where)
 
     def check_disk(self, device: Device, tree: Tree) -> None:
         """Check a device's folder at any moment."""

@@ -17,7 +17,7 @@ from cluster.service.service import Service
 from cluster.service.settings import ServiceSettings
 from peer.home.records import GroupKey
 from state_machine.cluster_version import CLUSTER_VERSION_MAX
-from state_machine.commands import AcceptRequest, ClaimTracker, RaiseClusterVersion, RequestJoin
+from state_machine.commands import AcceptRequest, ClaimTracker, LeaveGroup, RaiseClusterVersion, RequestJoin
 from state_machine.machine import StateMachine
 from state_machine.recovery import begin_new_cluster
 from state_machine.schema.withdrawals import Withdrawal
@@ -108,6 +108,10 @@ class Tracker:
         """Commit a user's request to join and its acceptance, as if they came from devices outside the simulation."""
         for command in (RequestJoin(group, actor=user), AcceptRequest(group, user, actor=admin)):
             await self.process.start(self._service.write_idempotent(replace(command, at_ms=unix_ms())))
+
+    async def leave(self, group: str, user: str) -> None:
+        command = LeaveGroup(group, actor=user, at_ms=unix_ms())
+        await self.process.start(self._service.write_idempotent(command))
 
     def save_snapshot(self) -> None:
         self._snapshot = self._copy_state()

@@ -155,6 +155,9 @@ class World:
         self._observer.install()
         self._tracker.on_published = self._published
         self._tracker.on_withdrawn = self._observer.withdrawn
+        # After a restore, a member's device that never returns might have any content.
+        for user in USERS[len(self._devices) :]:
+            await self._tracker.leave(GROUP, user)
         self._tracker.save_snapshot()
         first = self._devices[0]
         for device in self._devices:

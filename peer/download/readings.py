@@ -24,6 +24,7 @@ from peer.errors import is_rejection, translate_tracker_error
 from peer.home.records import GroupKey
 from peer.manifest import ManifestError
 from peer.sharing.fetcher import Fetcher, FetchRequest
+from peer.sharing.gone import failing_if_gone
 from peer.sharing.offers import Offers
 from peer.storage.store import Store
 from peer.strategy.bandwidth import DisplayRate
@@ -189,6 +190,7 @@ class Readings:
             self._open[key] = Reading(
                 self._store,
                 self._drivers,
+                self._fetcher.gone,
                 self._agent.timings,
                 swarm,
                 manifest,
@@ -259,9 +261,9 @@ class Readings:
                     self._agent.timings.give_up_seconds,
                     answered=reading.answered,
                 )
-                await self._once(
-                    (key, number), partial(self._fetcher.chunk_lists, request, reading.manifest, [number])
-                )
+                fetch = partial(self._fetcher.chunk_lists, request, reading.manifest, [number])
+                async with failing_if_gone(partial(reading.require_content, entry), lambda: True):
+                    await self._once((key, number), fetch)
         raise ChunkListError("a chunk list in the home is corrupt")
 
     # --- access ---------------------------------------------------------------------------------

@@ -42,6 +42,8 @@ from peer.settings import PeerSettings
 from peer.sharing.cleanup import Cleaner
 from peer.sharing.copy_check import CopyCheck
 from peer.sharing.fetcher import Fetcher, MetadataClient
+from peer.sharing.gone import GoneContent
+from peer.sharing.local_content import LocalContent
 from peer.sharing.offers import Offers
 from peer.sharing.pending_edits import PendingEdits
 from peer.sharing.server import PieceServer
@@ -63,6 +65,7 @@ from peer.swarm.rendezvous import Circuit
 from peer.swarm.response_budget import ResponseBudget
 from peer.swarm.swarm import Swarm, Swarms
 from peer.sync.engine import SyncEngine
+from peer.sync.receive.unsettled import UnsettledContent
 from peer.tracker.agent import TrackerAgent
 from peer.tracker.local_addresses import LocalAddresses
 from peer.tracker.reachability import describe_reachability
@@ -156,9 +159,10 @@ class Engine:
         self.cached_versions = ServedVersions(agent, store, offers, settings.ca, settings.cache_root)
         self.cleaner = Cleaner(agent, store, trash, self.history, self.file_threads, self._content_in_use)
         response_budget = ResponseBudget()
-        self.fetcher = Fetcher(
-            agent.views, store, offers, self.cleaner, MetadataClient(agent, self.peer_client, response_budget)
-        )
+        local_content = LocalContent(store, self.swarms, self.timings.piece_read_seconds)
+        self.gone = GoneContent(agent, store, self.peer_client, local_content)
+        metadata_client = MetadataClient(agent, self.peer_client, response_budget)
+        self.fetcher = Fetcher(agent.views, store, offers, self.cleaner, metadata_client, self.gone)
         self.peer_discovery = PeerDiscovery(agent, tasks.start)
         self.drivers = Drivers(
             agent,
@@ -189,6 +193,7 @@ class Engine:
             executor=self.piece_threads,
             threads_per_user=threads // 2,
             store=self.store,
+            local_content=local_content,
             compress=settings.compress,
             manifest_file=self.home.manifest_file,
             on_lack=self.offers.recheck_pieces,
@@ -227,6 +232,9 @@ class Engine:
             scan_threads=self.scan_threads,
             tasks=tasks,
         )
+        unsettled = UnsettledContent(store, offers, self.sync.copies)
+        local_content.is_publishing += (unsettled.is_publishing, self.pending_edits.is_publishing)
+        local_content.unsettled_files = unsettled.files
         new_replica = partial(
             Replica, agent, store, trash, offers, self.space, self.downloads, self.file_threads
         )

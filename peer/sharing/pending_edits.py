@@ -60,6 +60,9 @@ class PendingEdits:
             if edit.user == self._agent.user:
                 self._tasks.start(self._settle(edit))
 
+    def is_publishing(self, group: GroupKey, share_id: int) -> bool:
+        return any((edit.group, edit.parent.share_id) == (group, share_id) for edit in self.edits)
+
     @asynccontextmanager
     async def recording(self, edit: PendingEdit) -> AsyncIterator[None]:
         """Remember an edit while the block publishes and offers it. If that fails, finish it in the background."""

@@ -25,6 +25,9 @@ RANGES_MAX: Final = 4096  # Per piece request.
 LISTS_MAX: Final = 4096  # Chunk lists per request.
 PAGES_MAX: Final = 16  # Manifest pages per request.
 VERIFIED_FILES_MAX: Final = 1024  # Files per request to verify.
+HOLDINGS_MAX: Final = 1024  # Files, and manifests, per request for holdings.
+
+HOLDINGS_PATH: Final = "/v2/holdings"
 
 # The manifest_id is followed by "manifest", "pages", "lists", "pieces/INDEX", "next", "verify" or "link".
 SWARM_PATH: Final = re.compile(r"/v2/swarms/([0-9a-f]{64})/([a-z]+)(?:/([0-9]{1,8}))?")
@@ -178,8 +181,8 @@ class ListsBody(Struct, frozen=True):
     files: Annotated[list[_Count], Meta(min_length=1, max_length=LISTS_MAX)]
 
 
-# A file's hash and its size in bytes.
-type FileRef = tuple[Annotated[bytes, Meta(min_length=32, max_length=32)], _Count]
+_FileHash = Annotated[bytes, Meta(min_length=32, max_length=32)]
+type FileRef = tuple[_FileHash, _Count]  # A file's hash and its size in bytes.
 
 
 class VerifyBody(Struct, frozen=True):
@@ -206,3 +209,21 @@ class Verified(Struct, frozen=True):
         if count >= len(asked.files):
             return count == len(asked.files) and not self.offset
         return (count, self.offset) > (0, asked.offset) and self.offset < asked.files[count][1]
+
+
+class HoldingsBody(Struct, frozen=True):
+    """The body of `POST /v2/holdings`, which asks what the peer may have of a share in the token's group.
+
+    Each of the `files` has its hash, its size, and the offset from which the peer looks backwards.
+    """
+
+    share_id: int
+    files: Annotated[list[tuple[_FileHash, _Count, _Count]], Meta(max_length=HOLDINGS_MAX)] = []
+    manifest_ids: Annotated[list[Annotated[str, Meta(max_length=64)]], Meta(max_length=HOLDINGS_MAX)] = []
+
+
+class Holdings(Struct, frozen=True):
+    """The response to a `HoldingsBody`. The peer may have each file from its item in `starts` up to the given offset."""
+
+    starts: list[_Count]
+    manifests: list[bool]

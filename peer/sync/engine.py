@@ -166,7 +166,7 @@ class SyncEngine:
             s.Move: renames.move,
             s.SetAside: renames.set_aside,
         }
-        manifests = ManifestSearch(agent, downloads, copies, tasks)
+        manifests = ManifestSearch(agent, downloads, fetcher.gone, copies, tasks)
         self.reconciler = Reconciler(agent, store.home, offers, copies, manifests, steps, tasks)
 
         self.folders = Folders(agent, store, trash, copies, scanner, hooks, top_level, consent_guard)

@@ -18,6 +18,7 @@ from peer.home.records import GroupKey
 from peer.manifest import Entry, FileEntry, Manifest, Page
 from peer.paths import temporary_name
 from peer.session.engine import Engine
+from peer.sharing.gone import GONE, ContentGoneError
 from peer.storage.index import FileStatus, Signature
 from peer.storage.store import Store
 from peer.storage.trash import Origin, Trash, as_snapshot
@@ -35,6 +36,7 @@ class Collected(NamedTuple):
 
     entries: list[Entry]  # This device has their content.
     unavailable: set[str]  # The paths of the other files.
+    gone: set[str]  # Those of them whose content is on no device.
     failure: UnfinishedError | None  # Why the last of those could not be collected.
 
 
@@ -47,6 +49,7 @@ async def collect_available(
     """
     available: list[Entry] = []
     unavailable: set[str] = set()
+    gone: set[str] = set()
     failure = None
     for version in history:
         if not (entries := wanted.get(version.version)):
@@ -55,16 +58,19 @@ async def collect_available(
             await collect_entries(engine, history, version, path, entries)
         except UnfinishedError as error:
             failure, key = error, engine.agent.credentials.require_group(version.group)
-            unavailable |= await asyncio.to_thread(_paths_without_content, engine.store, key, entries)
+            lacking = await asyncio.to_thread(_files_without_content, engine.store, key, entries)
+            gone_hashes = await engine.gone.files(key, version.name, lacking)
+            unavailable.update(file.path for file in lacking)
+            gone.update(file.path for file in lacking if file.file_hash in gone_hashes)
         available += (entry for entry in entries if entry.path not in unavailable)
-    return Collected(available, unavailable, failure)
+    return Collected(available, unavailable, gone, failure)
 
 
-def _paths_without_content(store: Store, group: GroupKey, entries: Sequence[Entry]) -> set[str]:
-    """Return the paths of the files whose content this device cannot serve. Blocks."""
+def _files_without_content(store: Store, group: GroupKey, entries: Sequence[Entry]) -> list[FileEntry]:
+    """Return the files whose content this device cannot serve. Blocks."""
     files = [entry for entry in entries if isinstance(entry, FileEntry) and entry.size_bytes]
     statuses = store.index.statuses(group, {file.file_hash for file in files})
-    return {file.path for file in files if statuses.get(file.file_hash) != FileStatus.UNCHANGED}
+    return [file for file in files if statuses.get(file.file_hash) != FileStatus.UNCHANGED]
 
 
 async def collect_entries(
@@ -109,24 +115,27 @@ def suggesting_available_version(
     try:
         yield
     except (ConflictError, UnfinishedError) as error:
-        if isinstance(error, UnfinishedError):
+        is_gone = error.code == GONE
+        if isinstance(error, UnfinishedError) and not is_gone:
             error.hint = f"Try again when a device that has version {number} is online."
         seeded = [version for version in history if version.seeders and version.version <= number]
         if seeded and seeded[-1].version != number:
             other = f"{share_label(seeded[-1])}@{seeded[-1].version}/{path}".rstrip("/")
-            error.hint = f"Start a device that has version {number}, or go back further: {command_line('restore', other)}"
+            advice = "To go" if is_gone else f"Start a device that has version {number}, or go"
+            error.hint = f"{advice} back further: {command_line('restore', other)}"
         raise
 
 
 async def collect_files(engine: Engine, version: t.FileView, only: Container[bytes] | None = None) -> None:
     """Download the files of a version that this device lacks, or `only` those with these hashes, as snapshots.
 
-    Raises UnfinishedError if no peer has some of them, and NoSpaceError.
+    Raises UnfinishedError if no online device has some of them, which may be a `ContentGoneError`, and NoSpaceError.
     """
     await engine.agent.ensure_token(version.group)
     key, folder = engine.agent.credentials.require_group(version.group), engine.home.restored
     origin = Origin(key, version.share_id, version.name, folder, version.version)
     staging_path = folder / temporary_name()
+    gone: list[FileEntry] = []
 
     def missing_files(manifest: Manifest) -> dict[int, bytes]:
         wanted = {
@@ -134,7 +143,8 @@ async def collect_files(engine: Engine, version: t.FileView, only: Container[byt
             for number, entry in enumerate(manifest.files)
             if entry.size_bytes and (only is None or entry.file_hash in only)
         }
-        for file_hash in engine.store.withdrawn_from(key, version.share_id).blocked_hashes(manifest):
+        blocked = engine.store.withdrawn_from(key, version.share_id).blocked_hashes(manifest)
+        for file_hash in (*blocked, *(file.file_hash for file in gone)):
             wanted.pop(file_hash, None)
         entries = (entry for entry in manifest.files if entry.file_hash in wanted)
         for file_hash, places in engine.store.locations(key, entries).items():
@@ -151,12 +161,18 @@ async def collect_files(engine: Engine, version: t.FileView, only: Container[byt
             async def keep(file_hashes: set[bytes]) -> None:
                 await finish_in_thread(_keep_staged, engine.trash, origin, download, file_hashes)
 
-            if missing := await asyncio.to_thread(missing_files, manifest):
-                await keep(await download.fetch_files(missing, keep))
+            while missing := await asyncio.to_thread(missing_files, manifest):
+                try:
+                    await keep(await download.fetch_files(missing, keep))
+                    break
+                except ContentGoneError as error:  # The caller may want the other files.
+                    gone += error.files
     finally:
         engine.store.stagings.pop(staging_path.as_posix(), None)
         await asyncio.to_thread(remove_tree, staging_path)
     await engine.offers.offer(key, version, manifest)
+    if gone:
+        raise ContentGoneError(version.group, version.name, gone)
 
 
 def _keep_staged(trash: Trash, origin: Origin, download: Download, file_hashes: set[bytes]) -> None:

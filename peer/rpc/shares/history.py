@@ -19,6 +19,7 @@ from peer.manifest import Entry, FileEntry, FolderEntry, Manifest
 from peer.paths import conflict_original_path, covering_path, with_ancestors
 from peer.rpc.host import Count, Host, handles
 from peer.rpc.shares import files
+from peer.rpc.shares.gone_versions import mark_gone
 from peer.rpc.shares.references import resolve_reference, tags_of, unix_time
 from peer.rpc.shares.versions import differences, read_history
 from peer.session.engine import Engine
@@ -54,7 +55,7 @@ async def history(host: Host, shared: str, count: Count | None, since: float | N
     name, last = await resolve_reference(host, group, typed_name)
     engine = await host.engine()
     versions = await files.current_versions(host, group, name)
-    head = versions[-1]
+    listed_versions, head = versions, versions[-1]
 
     def selected[V: (t.FileView, r.HistoryEntry)](listed: list[V]) -> list[V]:
         listed = [
@@ -111,6 +112,7 @@ async def history(host: Host, shared: str, count: Count | None, since: float | N
         replace(change, tags=tags_of(head, change.version))
         for change in selected(await asyncio.to_thread(of_path if path else of_share))
     ]
+    changes = await mark_gone(engine, listed_versions, changes)
     bytes_max = await asyncio.to_thread(engine.history.file_bytes_max)
     if max(sizes, default=0) > bytes_max:
         warnings.append(

@@ -56,7 +56,7 @@ async def _restore(host: Host, live: LiveCopy, paths: Collection[str]) -> None:
     sources = await asyncio.to_thread(
         _find_sources, engine.store, history, head, losses if is_same_share else {}
     )
-    entries, unavailable, failure = await collect_available(engine, history, sources, "")
+    entries, unavailable, _, failure = await collect_available(engine, history, sources, "")
     if entries:
         manifest = await asyncio.to_thread(with_entries, head, entries, "A file", history[-1])
         await publish_restore(host, history, manifest, entries, "Undo an accident")

@@ -23,14 +23,18 @@ from peer.rpc.shares.collection import (
 )
 from peer.rpc.shares.edits import publish_restore, update_send_only_folders, with_entries, withdrawn_content
 from peer.rpc.shares.files import announce_all_versions, check_message
+from peer.rpc.shares.gone_versions import gone_versions
 from peer.rpc.shares.history import history as path_history
 from peer.rpc.shares.history import last_states
 from peer.rpc.shares.references import resolve_reference
 from peer.rpc.shares.versions import read_history
+from peer.session.engine import Engine
+from peer.sharing.gone import GONE, ContentGoneError
 from state_machine import commands as c
 from trimaran import reports as r
 from trimaran.client import Client
 from trimaran.errors import (
+    ConflictError,
     NotFoundError,
     TrimaranError,
     UnfinishedError,
@@ -102,15 +106,27 @@ async def _restore_version(
     version = next((listed for listed in history[:-1] if listed.version == number), None)
     if version is not None and (restored := await _restore_without_blocked(host, history, version, message)):
         return await update_send_only_folders(host, restored)
-    if version is not None and version.leechers and not version.seeders:
-        engine = await host.engine()
-        # If some content is missing, the trackers reject the revert, with an error that says what to do.
-        with suppress(UnfinishedError), translated_errors():
-            await collect_files(engine, version)
-            await engine.offers.flush()
     with suggesting_available_version(history, number):
+        if version is not None and not version.seeders:
+            await _try_to_seed(await host.engine(), history, version)
         response = await host.write(c.RevertFile(group, name, number, message=message))
     return await update_send_only_folders(host, response.file)
+
+
+async def _try_to_seed(engine: Engine, history: Sequence[t.FileView], version: t.FileView) -> None:
+    """Collect a version from the devices that have parts of it. Raises `ConflictError` if it is gone."""
+    is_gone = bool(await gone_versions(engine, history, {version.version: ""}))
+    if version.leechers and not is_gone:
+        # If an offline device has the rest, the trackers reject the revert, with an error that says what to do.
+        try:
+            with translated_errors():
+                await collect_files(engine, version)
+                await engine.offers.flush()
+        except UnfinishedError as error:
+            is_gone = error.code == GONE
+    if is_gone:
+        gone = ContentGoneError(version.group, version.name)
+        raise ConflictError(f"{gone.message} Nothing was restored.", code=GONE, hint=gone.hint)
 
 
 async def _restore_without_blocked(
@@ -269,9 +285,13 @@ async def _undelete(
             raise _version_required(f"{group}/{name}", path)
         return convert_struct(history[-1], r.RestoredFile, is_unchanged=True, warnings=warnings)
     collected = await collect_available(engine, history, states, path)
-    unavailable = f"No reachable device has {format_names(sorted(collected.unavailable))}."
+    problems = []
+    if collected.gone:
+        problems.append(f"The content of {format_names(sorted(collected.gone))} is gone: no device has it.")
+    if offline := collected.unavailable - collected.gone:
+        problems.append(f"No reachable device has {format_names(sorted(offline))}.")
     if collected.failure is not None and not collected.entries:
-        collected.failure.message = f"{unavailable} Nothing was restored."
+        collected.failure.message = " ".join([*problems, "Nothing was restored."])
         raise collected.failure
     source = next(version for version in reversed(history) if version.version in states)
     manifest = await asyncio.to_thread(with_entries, head, collected.entries, path, source)
@@ -279,8 +299,8 @@ async def _undelete(
         host, history, manifest, collected.entries, message or "Restore deleted files"
     )
     restored = await update_send_only_folders(host, published)
-    if collected.unavailable:
-        warnings.append(f"{unavailable} Repeat the restore when one does.")
+    if problems:
+        warnings.append(" ".join([*problems, "Repeat the restore when one does."] if offline else problems))
     return replace(
         restored,
         source_version=source.version,

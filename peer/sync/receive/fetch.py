@@ -6,18 +6,23 @@ import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
+from itertools import chain
 
 from peer.download.download import Download
 from peer.download.errors import ShortageError
 from peer.home.records import GroupKey, PathIssue
 from peer.manifest import Manifest
+from peer.paths import path_in_share
+from peer.sharing.gone import GONE, ContentGoneError
 from peer.sharing.offers import Offers
-from peer.storage.index import disk_bytes
+from peer.storage.index import ContentScope, disk_bytes
+from peer.storage.plan import Policy
 from peer.storage.staging import allocated_bytes
 from peer.storage.store import Store
 from peer.sync.receive.job import UpdateJob, Work, unplaced_content
 from peer.sync.state import transitions
 from peer.sync.state.copies import WorkingCopies
+from trimaran.hints import command_line
 from trimaran.system.file_systems import file_system_id
 
 
@@ -100,3 +105,23 @@ def files_to_leave_out(job: UpdateJob, work: Work, error: ShortageError) -> dict
     if not paths or is_nothing_left or work.checked_by is not None:
         raise error
     return dict.fromkeys(paths, PathIssue(error.code, error.message))
+
+
+def gone_files(job: UpdateJob, work: Work, error: ContentGoneError) -> dict[str, PathIssue]:
+    """Return the paths that a merge must skip because their content is gone. Blocks.
+
+    The version keeps listing them, and older local files stay, so the content can still turn up. Any other update
+    applies a version as a whole, so this raises `error`.
+    """
+    steps = chain(work.plan.puts, work.plan.keeps)
+    paths = [step.path for step in steps if step.new and step.new.content in error.file_hashes]
+    if job.policy is not Policy.MERGE or job.version.kind == "file" or job.left_out.keys() >= set(paths):
+        raise error
+    issues = {}
+    for path in paths:
+        shared = f"{job.copy.label}/{path_in_share(path)}"
+        remedy = f"to delete it for everyone: {command_line('rm', shared)}"
+        if path in work.rows and work.rows[path].is_file and work.rows[path].scope is ContentScope.GROUP:
+            remedy = f"this device keeps an earlier state; to choose one: {command_line('log', shared)}"
+        issues[path] = PathIssue(GONE, f"its content is gone from every device; {remedy}")
+    return issues

@@ -116,12 +116,12 @@ def fits_issue_limit(copies: WorkingCopies, job: UpdateJob, issues: Mapping[str,
 def skipped_paths(job: UpdateJob, wanted: Tree, rows: Mapping[str, Row]) -> dict[str, PathIssue]:
     """Return the paths that are known to be off limits before a plan is made."""
     clashes = dict.fromkeys(clashing_paths(wanted, job.copy.storage_root, rows), _NAME_CLASH)
-    return clashes | _unsafe_paths(job, wanted, rows) | _unscanned(job, rows) | job.out_of_space
+    return clashes | _unsafe_paths(job, wanted, rows) | _unscanned(job, rows) | job.left_out
 
 
 def unwritable_paths(job: UpdateJob, plan: Plan) -> dict[str, PathIssue]:
     """Return the paths of a plan that cannot be written now, so that their files are not downloaded in vain."""
-    return _database_issues(job, plan) | _read_only_paths(job, plan) | job.out_of_space
+    return _database_issues(job, plan) | _read_only_paths(job, plan) | job.left_out
 
 
 def _unsafe_paths(job: UpdateJob, wanted: Tree, rows: Mapping[str, Row]) -> dict[str, PathIssue]:

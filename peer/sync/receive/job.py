@@ -74,7 +74,9 @@ class UpdateJob:
         self.was_whole = base is not None and base.manifest_id == self.version.manifest_id and copy.is_whole
         self.outdated_plans = 0  # How many plans were dropped because local files had changed.
         self.followed: list[str] = []  # The new paths of the local changes that have followed a move.
-        self.out_of_space: dict[str, PathIssue] = {}  # The files that exceed the free space or the quota.
+        # The files that exceed the free space or the quota, or whose content is gone.
+        self.left_out: dict[str, PathIssue] = {}
+        self.gone_hashes: set[bytes] = set()
 
     @property
     def copy(self) -> WorkingCopy:

@@ -36,6 +36,7 @@ _REASONS: Final = dict.fromkeys(_CONNECTION_FAILURES, NO_SOURCE) | {
     "cancelled": "its download was cancelled",
     "cannot-switch": "its disk cannot switch to a version at once, which --check needs",
     "checking": "the check is still running",
+    "content-gone": "some content of this version is on no device",
     "deleted-locally": "deleted on that device",
     "directory-missing": UNAVAILABLE_FOLDER,
     "disk-trouble": "its disk has an error",

@@ -26,6 +26,7 @@ from peer.bitfield import to_wire
 from peer.home.home import Home
 from peer.home.records import GroupKey, WorkingCopy
 from peer.home.state_db import StateDatabase
+from peer.sharing.local_content import LocalContent
 from peer.sharing.server import PieceServer
 from peer.storage.hasher import Hasher
 from peer.storage.index import Index
@@ -148,7 +149,7 @@ async def piece_server(
         server = PieceServer(
             peer_id=peer_id, swarms=swarms, authorizer=access, executor=executor, store=store, compress="never",
             manifest_file=lambda manifest_id: tmp_path / manifest_id, on_lack=lambda swarm: None, connect=connect,
-            threads_per_user=1,
+            threads_per_user=1, local_content=LocalContent(store, swarms, 1.0),
         )  # fmt: skip
         try:
             yield server, swarm
