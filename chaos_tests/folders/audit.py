@@ -26,24 +26,14 @@ def check_version(secrets: Sequence[Secret], number: int, sizes: Mapping[int, st
             raise Violation(secret.kind, f"{secret.origin}, but version {number} lists it as {path!a}")
 
 
-def ask_for_history(newcomer: Workstation, ledger: Ledger) -> str:
-    """Let a new member list and download every version, and ask for each purged path. Raises `Violation`.
-
-    Return how much has arrived, because a search of the member's disks proves nothing about the rest.
-    """
+def ask_for_secrets(newcomer: Workstation, ledger: Ledger) -> None:
+    """Let a new member list every version, and ask for each purged path. Raises `Violation`."""
     installation = newcomer.installation
-    numbers = [entry["version"] for entry in installation.run("log", SHARE)]
-    listed = downloaded = 0
-    for number in numbers:
-        version, target = f"{SHARE}@{number}", newcomer.downloads / str(number)
-        with suppress(Rejected):
-            installation.run("get", version, "--output", str(target))
-            downloaded += 1
+    for number in (entry["version"] for entry in installation.run("log", SHARE)):
+        version, target = f"{SHARE}@{number}", newcomer.downloads / f"{number}-purged"
         with suppress(Rejected):
             files = (entry for entry in list_entries(installation, version) if entry["kind"] == "file")
             check_version(ledger.secrets, number, {file["size_bytes"]: file["path"] for file in files})
-            listed += 1
         for path in ledger.purged_paths.get(number, ()):
             with suppress(Rejected):
-                installation.run("get", f"{version}/{path}", "--output", f"{target}-purged")
-    return f"{newcomer.name} listed {listed} and downloaded {downloaded} of {len(numbers)} versions"
+                installation.run("get", f"{version}/{path}", "--output", str(target))

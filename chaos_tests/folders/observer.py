@@ -12,6 +12,7 @@ from chaos_tests.folders.checks import CHECKS, CLAIMING_STATES, DeviceView, Obse
 from chaos_tests.folders.disks import Tree, read_tree
 from chaos_tests.folders.ledger import Ledger, file_numbers
 from chaos_tests.folders.product import Installation, Rejected
+from chaos_tests.folders.versions import published_tree
 from chaos_tests.folders.violation import Violation
 from chaos_tests.folders.workstation import SHARE, Workstation, list_entries
 
@@ -23,6 +24,7 @@ class Observer:
     def __init__(self, devices: Sequence[Workstation], ledger: Ledger) -> None:
         self._devices, self._ledger = devices, ledger
         self._published: set[bytes] = set()
+        self.versions: dict[int, Tree] = {}  # Those that were seen while they were current, by number.
         # What each device has had and reported since the checks last passed for it.
         self._files: dict[str, set[int]] = defaultdict(set)
         self._statuses: dict[str, list[dict[str, Any]]] = defaultdict(list)
@@ -53,8 +55,10 @@ class Observer:
         for device in self._devices:
             if device.mode and device.installation.is_running and device.refresh_status():
                 views.append(self._view(device))
-        stored = {content for device in self._devices for content in device.all_files()}
-        return Observation(self._ledger, views, stored, self._published)
+        return Observation(self._ledger, views, self.stored(), self._published)
+
+    def stored(self) -> set[bytes]:
+        return {content for device in self._devices for content in device.all_files()}
 
     def _view(self, device: Workstation) -> DeviceView:
         status = device.status
@@ -73,13 +77,9 @@ class Observer:
             entries = list_entries(installation, SHARE)
         except Rejected:
             return None
-        version: Tree = {}
-        for entry in entries:
-            if entry["kind"] == "link":
-                version[entry["path"]] = entry["target"]
-            elif entry["kind"] == "file":
-                content = self._ledger.saves.get(entry["size_bytes"], bytes(entry["size_bytes"]))
-                version[entry["path"]] = content
-                self._published.add(content)
+        version = published_tree(entries, self._ledger)
+        self._published.update(content for content in version.values() if isinstance(content, bytes))
         self._ledger.record_paths(version)
+        if len(numbers := {entry["version"] for entry in entries}) == 1:
+            self.versions.setdefault(numbers.pop(), version)
         return version

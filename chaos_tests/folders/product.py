@@ -65,7 +65,7 @@ class Process:
 class Product:
     """Starts the processes of one release. They have no capabilities, so file permissions apply to them."""
 
-    def __init__(self, python: Path, folder: Path) -> None:
+    def __init__(self, python: Path, folder: Path, history_size: str = "auto") -> None:
         self._output = folder / "output"
         self._output.mkdir()
         self.tracker = folder / "tracker"
@@ -86,6 +86,7 @@ class Product:
             env={
                 "PATH": os.defpath,
                 "HOME": str(folder),
+                "TRIMARAN_HISTORY_SIZE": history_size,
                 "TRIMARAN_LAN_DISCOVERY": "false",
                 "TRIMARAN_DHT_DISCOVERY": "false",
                 "TRIMARAN_NOTIFICATIONS": "false",

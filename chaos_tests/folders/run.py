@@ -17,13 +17,14 @@ from pathlib import Path
 from typing import Final
 
 from chaos_tests.folders import disks
-from chaos_tests.folders.audit import ask_for_history, check_disks
+from chaos_tests.folders.audit import ask_for_secrets, check_disks
 from chaos_tests.folders.checks import CLAIMING_STATES
 from chaos_tests.folders.ledger import Ledger
 from chaos_tests.folders.observer import Observer
 from chaos_tests.folders.product import Product, Rejected
 from chaos_tests.folders.themes import ACTIONS, SECRET_THEMES, Team, TeamAction, choose_themes
 from chaos_tests.folders.users import EVERYDAY, REPAIRS, Users
+from chaos_tests.folders.versions import fetch_versions
 from chaos_tests.folders.violation import Violation
 from chaos_tests.folders.workstation import Workstation
 
@@ -37,7 +38,8 @@ class Run:
         self._rng = rng = random.Random(seed)
         self._started_at = time.monotonic()
         self._themes = themes or choose_themes(seed, rng)
-        self._product = Product(python, folder)
+        # With every fourth seed, nothing fits into the history stores, so that some versions are gone.
+        self._product = Product(python, folder, history_size="1K" if seed % 4 == 3 else "auto")
         modes = ["two-way", "two-way", *rng.choice(([], [], ["two-way"], ["receive-only"]))]
         if "downloads" in self._themes:
             modes = [*modes[: rng.choice((1, 1, 2))], ""]
@@ -85,8 +87,7 @@ class Run:
             if not secret_themes:  # To lift an exclusion is to agree that its files are published.
                 self._attempt(Users.select_everything, device)
         self._check(RESTING_STATES if secret_themes else CLAIMING_STATES, CONVERGE_SECONDS)
-        if secret_themes:
-            self._admit_newcomer()
+        self._admit_newcomer()
 
     def summary(self) -> str:
         """Count the states in which the checks have passed, and name the folders that end in another state."""
@@ -125,7 +126,13 @@ class Run:
         """Let a new member ask for the whole history, and then search all disks. Raises `Violation`."""
         newcomer = Workstation(self._product, "dan", self._folder, mode="", has_small_disk=False)
         self._users.enrol(newcomer.installation)
-        self._history = ask_for_history(newcomer, self._ledger)
+        for device in self._devices:
+            for installation in (device.installation, device.other_installation):
+                if installation.home.exists() and not installation.is_running:
+                    installation.start()
+        if self._ledger.secrets:
+            ask_for_secrets(newcomer, self._ledger)
+        self._history = fetch_versions(newcomer, self._ledger, self._observer.versions, self._observer.stored)
         self._log(self._history)
         self._search([*self._devices, newcomer])
 

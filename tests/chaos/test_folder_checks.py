@@ -15,6 +15,7 @@ from chaos_tests.folders.checks import CHECKS, DeviceView, Observation
 from chaos_tests.folders.disks import Tree
 from chaos_tests.folders.ledger import Ledger, file_numbers
 from chaos_tests.folders.product import Process, Product, Rejected
+from chaos_tests.folders.versions import why_not_equal, why_not_gone
 from chaos_tests.folders.violation import Violation
 from testkit.processes import ROOT
 
@@ -97,6 +98,14 @@ def test_content_must_be_on_some_disk_as_a_file_or_as_all_of_its_chunks(scene: S
     assert not scene.broken_checks(exclude=["/raw"])
     scene.elsewhere = {scene.content[:40]}
     assert scene.broken_checks(exclude=["/raw"]) == ["no-loss"]
+
+
+def test_a_version_arrives_as_it_was_published_or_is_on_no_disk(scene: Scene) -> None:
+    assert not why_not_equal(scene.disk, dict(scene.disk))
+    others: list[Tree] = [{}, {"raw/a": b"other"}, scene.disk | {"extra": b""}]
+    assert all(why_not_equal(scene.disk, fetched) for fetched in others)
+    assert why_not_gone(scene.disk, {scene.content[:40], scene.content[40:]})
+    assert not why_not_gone(scene.disk, {scene.content[:40]})
 
 
 def test_only_a_persistent_problem_is_a_violation(monkeypatch: pytest.MonkeyPatch) -> None:

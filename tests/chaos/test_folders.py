@@ -26,7 +26,7 @@ def test_private_and_purged_files_reach_no_other_device(tmp_path: Path) -> None:
         pytest.skip("needs user namespaces")
     result = play(1, tmp_path.resolve(), rounds=1, themes=["secret-names", "ignore-rules", "purges"])
     assert result.has_passed, result.output
-    assert re.search(r"\d private, \d withdrawn; dan listed [1-9]\d* and downloaded [1-9]", result.summary)
+    assert re.search(r"\d private, \d withdrawn; dan downloaded [1-9]", result.summary)
 
 
 @pytest.mark.parametrize(
