@@ -88,6 +88,12 @@ def large_shares(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture
+def nothing_is_gone(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let no check for gone content get an answer, as if an offline device might have whatever is missing."""
+    monkeypatch.setattr("peer.sharing.gone.ANSWER_SECONDS", 0)
+
+
+@pytest.fixture
 def tmp_path(tmp_path: Path) -> Iterator[Path]:
     """A daemon outlives the command that started it if it shares something. None may outlive its test."""
     yield tmp_path

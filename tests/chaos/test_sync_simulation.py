@@ -34,7 +34,7 @@ def test_devices_converge_and_a_seed_always_gives_the_same_run() -> None:
     "seeds",
     [
         "150102 150219 171348 181153",
-        pytest.param("150351 150383 150433 161267 180699", marks=pytest.mark.long),
+        pytest.param("110509 150351 150383 150433 161267 180699", marks=pytest.mark.long),
     ],
 )
 def test_seeds_that_have_found_faults_pass(seeds: str) -> None:

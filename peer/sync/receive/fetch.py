@@ -108,14 +108,16 @@ def files_to_leave_out(job: UpdateJob, work: Work, error: ShortageError) -> dict
 
 
 def gone_files(job: UpdateJob, work: Work, error: ContentGoneError) -> dict[str, PathIssue]:
-    """Return the paths that a merge must skip because their content is gone. Blocks.
+    """Return the paths that an update must skip because their content is gone. Blocks.
 
-    The version keeps listing them, and older local files stay, so the content can still turn up. Any other update
-    applies a version as a whole, so this raises `error`.
+    The version keeps listing them, and older local files stay, so the content can still turn up. Only a merge and a
+    first `get` take the other files. Any other update would mix two versions, so this raises `error`.
     """
     steps = chain(work.plan.puts, work.plan.keeps)
     paths = [step.path for step in steps if step.new and step.new.content in error.file_hashes]
-    if job.policy is not Policy.MERGE or job.version.kind == "file" or job.left_out.keys() >= set(paths):
+    is_first_get = job.request is not None and not work.rows and len(paths) < len(work.plan.new_files)
+    takes_rest = (job.policy is Policy.MERGE or is_first_get) and work.checked_by is None
+    if not takes_rest or job.version.kind == "file" or job.left_out.keys() >= set(paths):
         raise error
     issues = {}
     for path in paths:

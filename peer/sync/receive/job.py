@@ -10,6 +10,7 @@ from typing import Final
 from cluster.api import types as t
 from peer.download.download import Download
 from peer.home.records import FolderConfig, GetRequest, PathIssue, Selection, WorkingCopy
+from peer.manifest import FileEntry
 from peer.paths import covering_path
 from peer.storage.index import Row, TrashRow
 from peer.storage.plan import Plan, Policy, TargetEntry
@@ -76,7 +77,7 @@ class UpdateJob:
         self.followed: list[str] = []  # The new paths of the local changes that have followed a move.
         # The files that exceed the free space or the quota, or whose content is gone.
         self.left_out: dict[str, PathIssue] = {}
-        self.gone_hashes: set[bytes] = set()
+        self.gone_files: list[FileEntry] = []
 
     @property
     def copy(self) -> WorkingCopy:

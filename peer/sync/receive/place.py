@@ -16,6 +16,7 @@ from peer.download.errors import stalled
 from peer.download.space import DiskSpace, unfinished_bytes
 from peer.home.records import PathIssue, PendingSwitch, Selection
 from peer.paths import conflict_original_path
+from peer.sharing.gone import ContentGoneError
 from peer.sharing.offers import Offers
 from peer.storage import sqlite_files
 from peer.storage.index import TrashReason, disk_bytes
@@ -263,6 +264,10 @@ class Placer:
         is_complete = not (failed or leaves_rest or job.result.outdated_files)
         live.apply(transitions.finish_update, selection, job.request, is_complete=is_complete)
         await self._copies.discard_download(live)
+        if job.gone_files:
+            error = ContentGoneError(job.version.group, job.version.name, job.gone_files)
+            error.message += " The other files were downloaded."
+            raise error
         if failed:
             sqlite_files.raise_if_waiting(work.issues)
             raise errors.not_all_written(live.copy, skipped_count)

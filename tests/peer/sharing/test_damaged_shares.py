@@ -61,7 +61,7 @@ async def test_one_corrupt_piece_costs_only_that_piece_and_no_peer_is_reported(
     assert not reported
 
 
-@pytest.mark.usefixtures("large_shares")
+@pytest.mark.usefixtures("large_shares", "nothing_is_gone")
 async def test_a_file_that_vanished_costs_only_itself(devices: Devices, tmp_path: Path) -> None:
     """A folder was shared while a program had a temporary file in it."""
     root = make_folder(tmp_path / "boat")

@@ -182,7 +182,7 @@ async def test_a_version_is_not_deployed_in_part(devices: Devices, tmp_path: Pat
     await publish(ana, tmp_path, SECOND | large)
     random_file(tmp_path / "source/model/weights/d", 3 << 20)
     await ben.start()
-    await ben.until_skipped("model", "missing-pieces")
+    await ben.until_skipped("model", "content-gone")
     assert read(model) == FIRST
 
 

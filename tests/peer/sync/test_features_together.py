@@ -218,7 +218,7 @@ async def test_a_pinned_version_stays_in_a_synced_directory(
     assert (crew / "plan/one").read_text() == "1"
 
 
-@pytest.mark.usefixtures("large_shares")
+@pytest.mark.usefixtures("large_shares", "nothing_is_gone")
 async def test_get_writes_all_files_except_the_unavailable_one(
     ana: Device, ben: Device, tmp_path: Path
 ) -> None:

@@ -285,12 +285,12 @@ async def test_an_unavailable_file_is_named_and_does_not_keep_the_others_deleted
     command = [sys.executable, "-m", "trimaran", "restore", f"{SHARE}/docs", "--home", str(ana.home)]
     result = await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True, check=False)
     assert result.returncode == 7, result.stderr
-    assert "No reachable device has docs/budget." in result.stderr
+    assert "The content of docs/budget is gone" in result.stderr
     await ana.get(SHARE, tmp_path, replace=True)
     assert read(work) == {"docs/plan": b"monday", "other": b"stays"}
 
-    error = await fails("missing-pieces", ana.restore(f"{SHARE}/docs/budget"))
-    assert error.message == "No reachable device has docs/budget. Nothing was restored."
+    error = await fails("content-gone", ana.restore(f"{SHARE}/docs/budget"))
+    assert error.message == "The content of docs/budget is gone: no device has it. Nothing was restored."
     assert "@1" not in error.hint  # That version is seeded, but does not have the file.
 
 

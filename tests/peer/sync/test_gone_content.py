@@ -52,7 +52,10 @@ async def test_every_command_says_that_an_overwritten_file_is_gone(
     assert "plan" in error.message
     assert "online" not in error.hint
     await fails(GONE, ben.get(f"{SHARE}@1", tmp_path / "bens"))
-    assert not (tmp_path / "bens" / "work").exists()
+    assert read(tmp_path / "bens/work") == {"other": b"stays"}
+    await ben.get(SHARE, tmp_path / "bens")
+    await fails(GONE, ben.get(f"{SHARE}@1", tmp_path / "bens", replace=True))
+    assert read(tmp_path / "bens/work") == read(work)
     await fails(GONE, ben.call(lambda client: client.open(f"{SHARE}@1/plan").read()))
     await fails(GONE, ben.call(lambda client: client.cached_path(f"{SHARE}@1")))
     assert await ben.call(lambda client: client.open(f"{SHARE}@1/other").read()) == b"stays"

@@ -235,7 +235,7 @@ async def test_a_forged_skip_does_not_offer_another_groups_manifest(devices: Dev
         await mal.publish("project", manifest, sent=Forged(secret.manifest_id, b"", []), **sizes)
         await mal.publish("project", manifest, lineage=await forged_lineage(mal, (0, 2), (4, 4)))
         await ana.until_sync(
-            lambda report: is_offered() or report.reason_code in ("no-peers", "bad-manifest")
+            lambda report: is_offered() or report.reason_code in ("no-peers", "content-gone", "bad-manifest")
         )
         assert not is_offered()
 
@@ -272,11 +272,14 @@ async def test_a_withdrawn_file_does_not_return_through_a_later_version_of_its_a
     if mode == "two-way":
         # On its way to the head, the folder may apply the version that deleted the file.
         await ben.until_sync(
-            lambda report: report.sync_state is SyncState.UP_TO_DATE or report.reason_code == "missing-pieces"
+            lambda report: report.sync_state is SyncState.UP_TO_DATE or report.reason_code == "content-gone"
         )
     else:
         await ben.until_transfers(
-            lambda rows: any(row.reason_code == "missing-pieces" for row in rows) or (anas / "leak").exists()
+            lambda rows: (
+                any(row.reason_code in ("missing-pieces", "content-gone") for row in rows)
+                or (anas / "leak").exists()
+            )
         )
     assert not await (await raw_member(devices, "ana")).is_served(ben, head.manifest_id)
 
@@ -306,6 +309,6 @@ async def test_a_deleted_share_does_not_return_through_a_merge_by_its_author(
     await ana.until_cached("leak")
     await ana.restart()
     report = await ana.until_sync(
-        lambda report: report.reason_code in ("missing-pieces", "no-peers") or report.present
+        lambda report: report.reason_code in ("missing-pieces", "no-peers", "content-gone") or report.present
     )
     assert not report.present and (await ana.log("boats/leak"))[-1].seeders == 0

@@ -200,7 +200,7 @@ async def test_an_unavailable_file_does_not_block_the_rest_of_its_share(
     await ben.sync.add("boats", crew, mode="receive-only")
     for name in ("a", "log", "z"):
         await arrives(crew / "run" / name, name)
-    (held,) = (await ben.until_skipped("run", "missing-pieces")).skipped
+    (held,) = (await ben.until_skipped("run", "content-gone")).skipped
     assert "state" in held.reason
     await ana.share(run, replace=True)
     await arrives(crew / "run/state", "STATE")
