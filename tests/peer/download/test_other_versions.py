@@ -86,7 +86,7 @@ async def test_pieces_are_reused_from_an_unfinished_download_of_the_previous_ver
     assert [row.manifest_id for row in await ben.transfers.list()] == [report.manifest_id]
 
 
-@pytest.mark.usefixtures("large_shares")
+@pytest.mark.usefixtures("large_shares", "nothing_is_gone")
 async def test_get_switches_version_if_no_peer_has_the_superseded_one(
     devices: Devices, tmp_path: Path
 ) -> None:
@@ -124,7 +124,7 @@ async def test_get_fetches_the_new_version_if_the_file_is_replaced_before_its_ma
     assert (there / "boat").read_bytes() == b"changed"
 
 
-@pytest.mark.usefixtures("large_shares")
+@pytest.mark.usefixtures("large_shares", "nothing_is_gone")
 async def test_downloads_of_a_replaced_version_do_not_wait_for_each_other(
     devices: Devices, tmp_path: Path
 ) -> None:

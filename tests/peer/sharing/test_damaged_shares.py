@@ -33,7 +33,7 @@ async def row_in_state(device: Device, state: State) -> Transfer:
     return row
 
 
-@pytest.mark.usefixtures("large_shares")
+@pytest.mark.usefixtures("large_shares", "nothing_is_gone")
 async def test_one_corrupt_piece_costs_only_that_piece_and_no_peer_is_reported(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -162,3 +162,15 @@ async def test_a_folder_does_not_wait_for_the_version_of_a_removed_device(
     await eventually(lambda: ana.log(SHARE), lambda versions: len(versions) == 3)
     await ana.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
     assert await gone_in(ana) == [2]
+
+
+async def test_get_waits_for_the_successor_that_a_folder_is_about_to_publish(
+    devices: Devices, tmp_path: Path
+) -> None:
+    ana = await devices.add("ana", history_bytes=1, timings=fast(settle_seconds=2.0))
+    ben, work = await devices.add("ben"), write(tmp_path / "work", plan="first")
+    await ana.send_only(work)
+    await eventually(lambda: ben.call(lambda client: client.ls("boats")), bool)
+    write(work, plan="the second")
+    await ben.get(SHARE, tmp_path / "bens")
+    assert read(tmp_path / "bens/work") == {"plan": b"the second"}
