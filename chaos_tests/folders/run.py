@@ -39,7 +39,8 @@ class Run:
         self._started_at = time.monotonic()
         self._themes = themes or choose_themes(seed, rng)
         # With every fourth seed, nothing fits into the history stores, so that some versions are gone.
-        self._product = Product(python, folder, history_size="1K" if seed % 4 == 3 else "auto")
+        self._has_history = seed % 4 != 3
+        self._product = Product(python, folder, history_size="auto" if self._has_history else "1K")
         modes = ["two-way", "two-way", *rng.choice(([], [], ["two-way"], ["receive-only"]))]
         if "downloads" in self._themes:
             modes = [*modes[: rng.choice((1, 1, 2))], ""]
@@ -87,6 +88,8 @@ class Run:
             if not secret_themes:  # To lift an exclusion is to agree that its files are published.
                 self._attempt(Users.select_everything, device)
         self._check(RESTING_STATES if secret_themes else CLAIMING_STATES, CONVERGE_SECONDS)
+        if not self._has_history:
+            self._attempt(Users.overwrite_unseen, self._devices[0])
         self._admit_newcomer()
 
     def summary(self) -> str:

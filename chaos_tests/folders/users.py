@@ -14,14 +14,14 @@ import signal
 import time
 import unicodedata
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, Final
 
 from chaos_tests.folders import disks
 from chaos_tests.folders.checks import is_within, selected_paths
 from chaos_tests.folders.ledger import Ledger, file_number, is_recoverable
-from chaos_tests.folders.product import Installation
+from chaos_tests.folders.product import Installation, Rejected
 from chaos_tests.folders.workstation import GROUP, SHARE, Workstation
 from chaos_tests.small_disks import fill
 
@@ -134,6 +134,21 @@ class Users:
             self._write(path.with_name("saving"), content)
             path.with_name("saving").replace(path)
         return f"edits {show(device, path)} by replacing it"
+
+    def overwrite_unseen(self, device: Workstation) -> str:
+        """Publish a new file and overwrite it, while all other devices are stopped."""
+        for other in self._devices:
+            if other is not device:
+                self.stop(other)
+        number = None
+        for _ in range(2):
+            with self._changing(device):
+                content = self._ledger.new_content(number)
+                self._write(device.folder / "unseen", content)
+            number = file_number(content)
+            with suppress(Rejected):  # For example, a question is open.
+                device.installation.run("sync", "wait", "--timeout", "10s")
+        return "saves a file twice, while the other devices are stopped"
 
     def edit_after_a_break(self, device: Workstation) -> str:
         """Edit a file once the scans that follow any activity are over."""
