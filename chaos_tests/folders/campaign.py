@@ -54,10 +54,12 @@ def play(
     python: Path = Path(sys.executable),
     rounds: int = ROUNDS,
     themes: Sequence[str] = (),
+    *,
+    has_newcomer: bool = True,
 ) -> Result:
     """Run one seed in an empty folder, against the product that is installed for `python`.
 
-    Without `themes`, the seed chooses them.
+    Without `themes`, the seed chooses them. At the end, a newcomer fetches the whole history.
     """
     started_at = time.monotonic()
     command = [
@@ -66,6 +68,7 @@ def play(
         "chaos_tests.folders.run",
         str(seed),
         str(rounds),
+        str(int(has_newcomer)),
         str(python),
         str(folder),
         *themes,

@@ -52,7 +52,7 @@ class Run:
         self._ledger = ledger = Ledger()
         self._users, self._observer = Team(rng, self._devices, ledger), Observer(self._devices, ledger)
 
-    def play(self, rounds: int) -> None:
+    def play(self, rounds: int, *, has_newcomer: bool) -> None:
         """Let the users take one to three steps in each round, and check after each. Raises `Violation`."""
         self._set_up()
         themed = [action for theme in self._themes for action in ACTIONS[theme]]
@@ -90,7 +90,8 @@ class Run:
         self._check(RESTING_STATES if secret_themes else CLAIMING_STATES, CONVERGE_SECONDS)
         if not self._has_history:
             self._attempt(Users.overwrite_unseen, self._devices[0])
-        self._admit_newcomer()
+        if has_newcomer:
+            self._admit_newcomer()
 
     def summary(self) -> str:
         """Count the states in which the checks have passed, and name the folders that end in another state."""
@@ -174,12 +175,12 @@ def main(arguments: Sequence[str]) -> int:
     is_in_initial_user_namespace = Path("/proc/self/uid_map").read_text().split()[-1] != "1"
     if os.getpid() != 1 or is_in_initial_user_namespace:
         raise SystemExit("A run needs its own namespaces. Start it with: make campaign NAME=folders")
-    seed, rounds, python, folder, *themes = arguments
+    seed, rounds, has_newcomer, python, folder, *themes = arguments
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
     os.umask(0o022)
     run = Run(int(seed), Path(python), Path(folder), themes)
     try:
-        run.play(int(rounds))
+        run.play(int(rounds), has_newcomer=has_newcomer == "1")
     except Violation as violation:
         run.print_statuses()
         print(" ".join(str(violation).splitlines()))

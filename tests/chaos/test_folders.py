@@ -16,7 +16,7 @@ pytestmark = pytest.mark.slow
 def test_seeded_users_break_no_check(tmp_path: Path) -> None:
     if not can_run():
         pytest.skip("needs user namespaces")
-    result = play(0, tmp_path.resolve(), rounds=4)
+    result = play(0, tmp_path.resolve(), rounds=4, has_newcomer=False)  # The next test has one.
     assert result.has_passed, result.output
     assert "up-to-date" in result.summary
 
