@@ -270,7 +270,7 @@ async def test_restoring_a_version_that_no_device_has_fails_and_names_an_availab
         await fails("rollout-failed", wait(ana))
     await eventually(lambda: ana.log("boats/model"), lambda log: log[0].seeders and not log[1].seeders)
     # The mirror has the unchanged files of version 2, and so keeps offering its only piece.
-    error = await fails("conflict", ana.restore("boats/model", previous=True))
+    error = await fails("content-gone", ana.restore("boats/model", previous=True))
     assert error.hint.endswith("boats/model@1")
     with pytest.raises(UnfinishedError) as caught:
         await ana.restore("boats/model@2/weights/a")
