@@ -114,7 +114,7 @@ async def history(host: Host, shared: str, count: Count | None, since: float | N
     ]
     changes = await mark_gone(engine, listed_versions, changes)
     bytes_max = await asyncio.to_thread(engine.history.file_bytes_max)
-    if max(sizes, default=0) > bytes_max:
+    if head.is_automatic and max(sizes, default=0) > bytes_max:
         warnings.append(
             f"Files over {format_size(bytes_max)} are too large for this device's history. "
             "To keep their earlier versions, the group needs a device that stores its whole history."
