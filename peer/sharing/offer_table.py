@@ -42,6 +42,7 @@ class OfferedManifest(Struct, kw_only=True, eq=False):
     have: bytes  # The bitfield of the pieces of which this device has any data.
     state: OfferState = OfferState.LISTED
     is_whole: bool = False  # This device has every file, unmodified.
+    is_pinned: bool = False  # This device keeps the content for a tag, even without a working copy.
 
     @property
     def newest(self) -> t.FileView:

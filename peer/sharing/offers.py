@@ -218,6 +218,17 @@ class Offers:
         if has_all_files:
             self._measure_later(group, [share_id])
 
+    def pinned(self) -> list[OfferedManifest]:
+        """Return the rows that `set_pinned` has pinned. Callers must not change them."""
+        return [offer for rows in self._by_swarm.values() for offer in rows if offer.is_pinned]
+
+    async def set_pinned(self, group: GroupKey, version: t.FileView, *, is_pinned: bool) -> None:
+        """Record durably whether an offered version outlasts the share's working copies. Raises OSError."""
+        if offer := self._by_share.get(group, {}).get(version.share_id, {}).get(version.manifest_id):
+            offer.is_pinned = is_pinned
+            async with self._lock(("write", group, version.share_id)):
+                await finish_in_thread(self._save, [offer])
+
     async def relist(self, group: GroupKey, version: t.FileView, file_hashes: Collection[bytes]) -> None:
         """Serve `WITHDRAWN` files of an offered version again. Raises OSError if the disk is full."""
         # A withdrawal of this version takes the same lock, so it either prevents this write or undoes it.
@@ -258,10 +269,12 @@ class Offers:
                 log.warning("not saved: %s/%s: %s", group.name, offer.newest.name, error.strerror)
 
     async def withdraw_share(self, group: GroupKey, share_id: int) -> None:
-        """Stop offering a share whose last working copy is gone, except for its replicated versions."""
+        """Stop offering a share whose last working copy is gone, except for its replicated and pinned versions."""
+        pinned = [offer.manifest_id for offer in self._of_share(group, share_id) if offer.is_pinned]
         released = [
             offer
             for offer in self._of_share(group, share_id)
+            if not offer.is_pinned
             # If another share has the same manifest, a running download of it belongs to that share.
             if not self._is_in_use(offer)
             or (len(self._by_swarm[offer.swarm_key]) > 1 and not self._is_replicated(offer))
@@ -269,10 +282,11 @@ class Offers:
         self._remove(released)
 
         def write() -> None:
+            spared = hashes_only_in(self._store, pinned, [])
             with self._store.database.transaction():
                 # Once the rows are gone, this peer would not notice the withdrawal of a version in the trash.
                 # So the share's trash must never be served again.
-                self._store.index.mark_trash_local(group, share_id)
+                self._store.index.mark_trash_local(group, share_id, spared)
                 self._save([], released)
 
         self._write_later(group, share_id, write)
@@ -480,7 +494,8 @@ class Offers:
         return self.is_replicated(offer.group, offer.share_id, offer.manifest_id)
 
     def _is_in_use(self, offer: OfferedManifest) -> bool:
-        return self._is_replicated(offer) or offer.swarm_key in self._fetching
+        is_pinned = offer.is_pinned and offer.state is not OfferState.REMOVED
+        return is_pinned or self._is_replicated(offer) or offer.swarm_key in self._fetching
 
     def _is_current(self, offer: OfferedManifest) -> bool:
         """Return whether this row object is still in use, and has been neither removed nor replaced."""
