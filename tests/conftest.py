@@ -82,9 +82,8 @@ async def devices(tmp_path: Path, request: pytest.FixtureRequest) -> AsyncIterat
 
 @pytest.fixture
 def large_shares(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Make every share too large for `share` to take snapshots, so that overwriting a file loses its content."""
-    monkeypatch.setattr("peer.sync.publish.capture.SMALL_SHARE_BYTES_MAX", 0)
-    monkeypatch.setattr("peer.sync.publish.capture.FILES_MAX", 0)
+    """Take no snapshots after a publish, as if the disk had no space, so that overwriting a file loses its content."""
+    monkeypatch.setattr("peer.storage.history.History.lacking", lambda history, rows: iter(()))
 
 
 @pytest.fixture

@@ -66,6 +66,7 @@ from peer.swarm.response_budget import ResponseBudget
 from peer.swarm.swarm import Swarm, Swarms
 from peer.sync.engine import SyncEngine
 from peer.sync.receive.unsettled import UnsettledContent
+from peer.sync.publish.capture import versions_to_keep
 from peer.tracker.agent import TrackerAgent
 from peer.tracker.local_addresses import LocalAddresses
 from peer.tracker.reachability import describe_reachability
@@ -148,7 +149,8 @@ class Engine:
         )
         self.trash = Trash(self.store, lambda rows: soon(self._trash_deleted, rows))
         agent, store, trash = self.agent, self.store, self.trash
-        self.history = History(store, trash, settings.history_bytes)
+        kept = partial(versions_to_keep, store, agent.records_owner, agent.user)
+        self.history = History(store, trash, settings.history_bytes, kept)
         self.space = DiskSpace(store, trash, self.history)
         # Components hear of changes in a group view in the order of their creation. Offers must come first, so that
         # withdrawn content is no longer served or reused when the others react.
@@ -235,6 +237,7 @@ class Engine:
         unsettled = UnsettledContent(store, offers, self.sync.copies)
         local_content.is_publishing += (unsettled.is_publishing, self.pending_edits.is_publishing)
         local_content.unsettled_files = unsettled.files
+        self.tagged_versions = self.sync.tagged_versions
         new_replica = partial(
             Replica, agent, store, trash, offers, self.space, self.downloads, self.file_threads
         )

@@ -50,6 +50,8 @@ class PeerStatus(NamedTuple):
     peers: tuple[ConnectedPeer, ...] = ()
     history_bytes: int = 0
     history_budget_bytes: int = 0
+    history_pending_bytes: int = 0
+    history_no_room_bytes: int = 0
 
 
 class LocalSession(AccountSession):
@@ -219,6 +221,8 @@ class LocalSession(AccountSession):
             reachability=" ".join(filter(None, reports)),
             history_bytes=self.engine.history.used_bytes,
             history_budget_bytes=self.engine.history.budget_bytes(),
+            history_pending_bytes=self.engine.sync.capturer.pending_bytes,
+            history_no_room_bytes=self.engine.sync.capturer.no_room_bytes,
         )
 
     def set_limits(self, limits: Limits) -> None:

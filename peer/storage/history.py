@@ -3,182 +3,330 @@
 An entry is a `TrashRow` with `is_chunked` set, so lookups and withdrawals treat it like a whole file in the trash.
 There are four operations:
 
-    capture     working copy -> store   A publisher takes a snapshot before the next save can destroy the file.
+    capture     any file -> store       A publisher takes a snapshot before the next save can destroy the file.
     absorb      trash -> store          The row stays, and the whole file is replaced with chunks.
     collect     store -> nothing        Evicts what exceeds the budget, and deletes unused chunks.
     make_room   both -> nothing         Evicts for a download that lacks space on the disk or in a quota.
 
 These rules keep them safe:
 
-- Chunks are written before their row, and are durable before a whole file is deleted. A crash therefore leaves only
-  unused chunks, or a snapshot without its chunks. `collect` removes both.
+- Chunks are durable before their row is saved. A crash therefore leaves only unused chunks, which `collect` removes.
 - Only `_sweep` deletes chunks. It keeps those of every row, and of every entry inside an `_admitting` block.
 - Only `Trash` deletes whole files, after verifying them. `Trash.evictable_rows` never returns an unpublished edit.
-- No state but `used_bytes` outlives an operation, so a file that did not fit is considered afresh the next time.
+- No state but the usage outlives an operation, so a file that did not fit is considered afresh the next time.
+- The budget does not depend on the free space. A disk that fills up stops the store's growth, but evicts nothing.
 
-The order of eviction is a separate, pure policy; see `most_valuable_first` and docs/design/storage.md.
+The order of eviction is a separate, pure policy; see `Selection` and docs/design/storage.md.
 """
 
 from __future__ import annotations
 
+import errno
+import logging
+import math
+import os
 import shutil
 import threading
-from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
+from collections import defaultdict
+from collections.abc import Callable, Collection, Container, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from itertools import batched
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from peer.home.records import GroupKey, WorkingCopy
+from peer.home.records import GroupKey
+from peer.manifest import FileEntry
 from peer.storage.chunk_store import chunk_name
-from peer.storage.eviction import ENTRIES_MAX, most_valuable_first, unabsorbable_rows
-from peer.storage.index import FileStatus, Row, TrashReason, TrashRow, disk_bytes
-from peer.storage.store import Store, open_in_copy
+from peer.storage.eviction import ENTRIES_MAX, KeptVersion, Limits, Selection, unabsorbable_rows
+from peer.storage.index import ContentLocation, FileStatus, LocationsByHash, TrashReason, TrashRow, disk_bytes
+from peer.storage.staging import SYNC_EACH_MAX
+from peer.storage.store import LastTree, Store
 from peer.storage.threads import OnRead
-from peer.storage.trash import Origin, Trash, as_snapshot, is_idle, is_in_trash, open_entry, total_used_bytes
-from trimaran.chunks import blake3_digest
+from peer.storage.trash import Trash, is_idle, is_in_trash, location, open_entry, total_used_bytes
+from trimaran.chunks import buffer_for
+from trimaran.formatting import format_count, format_names, format_size
 from trimaran.system.durable_files import sync_all, sync_folder
 from trimaran.system.file_systems import sync_file_system
-from trimaran.system.files import file_status, open_regular_file, read_at
+from trimaran.system.files import file_status, open_regular_file
 from trimaran.system.ownership import make_private_folder
 
+log = logging.getLogger("trimaran.peer.history")
+
 DEFAULT_BUDGET_BYTES_MAX: Final = 10 << 30
+# The store does not grow into this much of its disk, or a tenth of a smaller disk. Downloads leave half as much.
+RESERVE_BYTES_MAX: Final = 10 << 30
 BATCH_FILES: Final = 500
-_LOW_WATERMARK: Final = 0.9  # A full store shrinks to this part of its budget, so that collections are rare.
+BATCH_BYTES_MAX: Final = 32 << 20
+_CHUNKS_PER_READ: Final = 16
 _CONTENT_PER_INDEX_BYTE: Final = 1000  # A file's chunk list and its reverse index count towards the budget.
 _USED_SETTING: Final = "history bytes"
+_EXTRA_SETTING: Final = "history bytes beyond the budget"
+_OVER_BUDGET: Final = "the history exceeds `history_size`"
+_FOR_DOWNLOAD: Final = "a download needs their space"
+
+
+class VersionToKeep(NamedTuple):
+    """A listed version that was tagged on this device, or that its user shared by hand."""
+
+    group: GroupKey
+    share_id: int
+    manifest_id: str
+    is_tagged: bool
+
+
+class Missed(NamedTuple):
+    """The entries that `History.capture` has not taken."""
+
+    no_room: list[TrashRow]
+    unreadable: list[TrashRow]  # No local file has their content.
 
 
 @dataclass(eq=False)
 class History:
     """Adds and evicts entries. The methods block and may raise OSError. Any thread may call them.
 
-    `_lock` guards `used_bytes` and `_incoming`, and is held during a collection, but not while content is copied.
+    `_lock` guards the usage and `_incoming`, and is held during a collection, but not while content is copied.
     """
 
     _store: Store
     _trash: Trash
     # The setting `history_size`: None is the default, and 0 is unlimited.
     configured_bytes: int | None = None
+    _versions_to_keep: Callable[[], Sequence[VersionToKeep]] = tuple  # Returns them newest first. Blocks.
 
     def __post_init__(self) -> None:
         self._index, self._chunks = self._store.index, self._store.history_chunks
         self._lock = threading.RLock()
-        self._incoming: list[TrashRow] = []  # The entries whose chunks are being written.
-        # This is an estimate, which each collection corrects.
+        self._incoming: dict[
+            int, list[TrashRow]
+        ] = {}  # The entries whose chunks are being written, by `id(list)`.
+        # These are estimates, which each collection corrects. `Selection` describes the second one.
         self.used_bytes = int(self._store.database.setting(_USED_SETTING) or 0)
+        self._extra_bytes = int(self._store.database.setting(_EXTRA_SETTING) or 0)
 
     def budget_bytes(self) -> int:
-        """Return the size limit. It shrinks as other files fill the home's disk."""
-        available_bytes = shutil.disk_usage(self._store.home.folder).free + self.used_bytes
-        if self.configured_bytes is None:
-            return min(DEFAULT_BUDGET_BYTES_MAX, available_bytes // 10)
-        return min(self.configured_bytes or available_bytes, available_bytes // 2)
+        """Return the size limit, including the size of the versions that are kept in addition to `history_size`."""
+        return int(self._limits().budget_bytes) + self._extra_bytes
 
     def file_bytes_max(self) -> int:
-        """Return the size of the largest file that the store accepts."""
-        return self.budget_bytes() // 2
+        """Return the size of the largest file that the store accepts, unless it is in a `VersionToKeep`."""
+        return int(self._limits().budget_bytes) // 2
+
+    def _disk(self) -> tuple[int, int, int]:
+        """Return the size of the home's disk, its free space, and the part of that which the store must leave."""
+        total_bytes, _, free_bytes = shutil.disk_usage(self._store.home.folder)
+        if not total_bytes:  # Some file systems do not report their size.
+            total_bytes = free_bytes = 1 << 50
+        # On a disk that is always nearly full, the store still gets a tenth of the space that is left.
+        reserve_bytes = min(RESERVE_BYTES_MAX, total_bytes // 10, (free_bytes + self.used_bytes) * 9 // 10)
+        return total_bytes, free_bytes, reserve_bytes
+
+    def _limits(self) -> Limits:
+        total_bytes, free_bytes, reserve_bytes = self._disk()
+        fitting_bytes = self.used_bytes + max(0, free_bytes - reserve_bytes)
+        if self.configured_bytes is None:
+            budget_bytes = min(DEFAULT_BUDGET_BYTES_MAX, total_bytes // 10)
+            return Limits(fitting_bytes, budget_bytes, total_bytes // 4, is_by_hand_extra=True)
+        budget_bytes = self.configured_bytes or total_bytes
+        return Limits(fitting_bytes, budget_bytes, budget_bytes // 2)
+
+    def lacking(self, rows: Iterable[TrashRow]) -> Iterator[TrashRow]:
+        """Yield those of one share's new snapshots that the store does not have, once for each content."""
+        seen: set[bytes] = set()
+        for batch in batched(rows, BATCH_FILES):
+            seen |= self._index.with_snapshots(
+                batch[0].group, batch[0].share_id, (row.content for row in batch)
+            )
+            for row in batch:
+                if row.content not in seen:
+                    seen.add(row.content)
+                    yield row
 
     def capture(
-        self, copy: WorkingCopy, files: Mapping[str, Row], version: int, on_write: OnRead = lambda _: None
-    ) -> set[str]:
-        """Take snapshots of the files that fit and still match their rows, and return their paths. Raises no OSError.
+        self,
+        rows: Sequence[TrashRow],
+        on_read: OnRead = lambda _: None,
+        places: LocationsByHash | None = None,
+    ) -> Missed:
+        """Take snapshots of one share's files, smallest first, and make them durable. Raises no OSError.
 
-        `version` is 0 if the files are about to be published. `Index.confirm_snapshots` must then follow.
+        Files that are about to be published need `places`, and the version 0. `Index.confirm_snapshots` must follow.
+        Other files are read from wherever the store finds them.
         """
-        origin = Origin(copy.group, copy.share_id, copy.name, self._store.home.folder, version)
-        wanted = [as_snapshot(origin.entry(path, row.signature), row.content) for path, row in files.items()]
-        with suppress(OSError), self._admitting(wanted) as admitted:
-            taken = []
-            for row in admitted:
-                is_dereferenced = files[row.path].is_dereferenced
-                with suppress(OSError), open_in_copy(copy, row.path, is_dereferenced=is_dereferenced) as file:
-                    if self._write(row, file, on_write):
-                        taken.append(row)
-            with self._store.database.transaction():
+        done: set[str] = set()
+        unreadable: list[TrashRow] = []
+        try:
+            with self._admitting(rows) as admitted:
+                _, free_bytes, reserve_bytes = self._disk()
+                floor_bytes = min(free_bytes, reserve_bytes) // 2
+                for batch in _batches(sorted(admitted, key=lambda row: row.size_bytes)):
+                    unreadable += self._capture_batch(batch, places, on_read, floor_bytes)
+                    done.update(row.stored for row in batch)
+        except OSError as error:
+            log.warning("copying into the history failed: %s", error.strerror or error)
+            with suppress(OSError):
+                self.collect()  # The chunks of an unfinished file must not keep a disk full.
+        return Missed([row for row in rows if row.stored not in done], unreadable)
+
+    def _capture_batch(
+        self, rows: Sequence[TrashRow], places: LocationsByHash | None, on_read: OnRead, floor_bytes: int
+    ) -> list[TrashRow]:
+        """Take some of the admitted snapshots, and return those whose content was not found."""
+        group, share_id = rows[0].group, rows[0].share_id
+        found = places or self._store.locations(
+            group, [FileEntry("", row.size_bytes, row.content) for row in rows]
+        )
+        taken: list[TrashRow] = []
+        unreadable: list[TrashRow] = []
+        with LastTree() as folders:
+            for row in rows:
+                is_written = self._write(row, found.get(row.content, ()), folders, on_read, floor_bytes)
+                (taken if is_written else unreadable).append(row)
+        self._flush(taken)
+        with self._store.database.transaction():
+            if places is None:
                 # A snapshot must not bring back content that was withdrawn while it was copied.
-                served = self._index.served_in_share(copy, (row.content for row in taken))
-                self._index.put_trash(row for row in taken if row.content in served or not version)
-            return {row.path for row in taken}
-        return set()
+                withdrawn = self._store.withdrawn_from(group, share_id)
+                unlisted = self._unlisted(rows[0], {row.content for row in taken})
+                taken = [
+                    row
+                    for row in self.lacking(taken)
+                    if row.content not in unlisted and not withdrawn.blocks(row.content, row.size_bytes)
+                ]
+            self._index.put_trash(taken)
+        return unreadable
+
+    def _unlisted(self, of: TrashRow, file_hashes: set[bytes]) -> set[bytes]:
+        """Return the files that an entry's share neither serves already, nor has in a `VersionToKeep`."""
+        unlisted = file_hashes - self._index.served_in_share(of, file_hashes)
+        for version in self._versions_to_keep() if unlisted else ():
+            if (version.group, version.share_id) == (of.group, of.share_id) and (
+                manifest := self._store.manifest(version.manifest_id)
+            ):
+                listed = set(map(hash, unlisted))
+                listed -= listed.difference(*(page.fingerprints for page in manifest.pages))
+                unlisted = {file_hash for file_hash in unlisted if hash(file_hash) not in listed}
+        return unlisted
 
     def absorb(self, rows: Sequence[TrashRow], on_write: OnRead = lambda _: None) -> None:
         """Replace the group's files among these trash entries with chunks. `rows` are oldest first.
 
-        An entry that the store has no room for is deleted, unless it is among `unabsorbable_rows`.
+        An entry that exceeds the budget is deleted, unless it is among `unabsorbable_rows`. While the home's disk is
+        short of space, entries stay whole.
         """
         if not (rows := [row for row in self._trash.evictable_rows(rows) if row.scope]):
             return
         whole = unabsorbable_rows(rows, self._index.absorbed_sizes(), self.file_bytes_max())
         for batch in batched((row for row in rows if row not in whole and is_idle(row)), BATCH_FILES):
+            limits = self._limits()
+            is_disk_short = limits.disk_bytes < limits.budget_bytes + self._extra_bytes
             with self._admitting(batch) as admitted:
                 copied = []
                 for row in admitted:
+                    place = ContentLocation(
+                        None, location(row).as_posix(), FileStatus.CHANGED, row.size_bytes
+                    )
                     with suppress(OSError), open_entry(row) as file:
-                        if self._write(row, file, on_write):
+                        if self._write(row, [place], None, on_write):
                             copied.append(replace(row, mode=file_status(file).st_mode & 0o777))
-                        else:
+                        elif not self._store.has_content(row.group, file, row.content, row.size_bytes):
                             self._trash.reclassify(row)
                 self._flush(copied)
                 self._trash.release_files(copied)
             names = {row.stored for row in admitted}
-            self._trash.evict(row for row in batch if row.stored not in names)
+            if not is_disk_short:
+                self._evict_whole([row for row in batch if row.stored not in names], _OVER_BUDGET)
 
     @contextmanager
     def _admitting(self, rows: Iterable[TrashRow]) -> Iterator[list[TrashRow]]:
         """Make room for new entries, and yield those that fit. Their chunks are not collected inside the block."""
-        bytes_max = self.file_bytes_max()
-        new = [replace(row, is_chunked=True) for row in rows if row.size_bytes <= bytes_max]
+        new = [replace(row, is_chunked=True) for row in rows]
         with self._lock:
-            make_private_folder(self._chunks.folder)
-            parts = self._parts(*new)
-            new_bytes = sum(size for name, size in parts.items() if not (self._chunks.folder / name).exists())
-            if new and self.used_bytes + new_bytes > self.budget_bytes():
+            make_private_folder(folder := self._chunks.folder)
+            parts, limits = self._parts(*new), self._limits()
+            new_bytes = sum(size for name, size in parts.items() if not os.path.lexists(f"{folder}/{name}"))
+            fits = (
+                self.used_bytes + new_bytes <= min(limits.disk_bytes, limits.budget_bytes + self._extra_bytes)
+                and all(row.size_bytes <= limits.budget_bytes / 2 for row in new)
+                and (len(new) <= BATCH_FILES or self._index.count_chunked() + len(new) <= ENTRIES_MAX)
+            )
+            if new and not fits:
                 new = self.collect(new)
             else:
                 self._save_usage(self.used_bytes + new_bytes)
-            self._incoming += new
+            self._incoming[id(new)] = new
         try:
             yield new
         finally:
             with self._lock:
-                for row in new:
-                    self._incoming.remove(row)
+                del self._incoming[id(new)]
 
-    def _write(self, row: TrashRow, descriptor: int, on_write: OnRead) -> bool:
-        """Copy the chunks of an open file into the store. Return False if it does not start with the row's content."""
-        for chunk in self._trash.chunks_of(row):
-            data = read_at(descriptor, chunk.length, chunk.offset)
-            if blake3_digest(data) != chunk.digest:
+    def _write(
+        self,
+        row: TrashRow,
+        places: Iterable[ContentLocation],
+        folders: LastTree | None,
+        on_read: OnRead,
+        floor_bytes: int = 0,
+    ) -> bool:
+        """Copy the chunks of a file into the store, and return whether `places` had all of them.
+
+        Raises OSError if the free space falls below `floor_bytes`, because other programs have used it meanwhile.
+        """
+        try:
+            chunk_list, group = self._trash.chunks_of(row), row.group
+        except OSError:
+            return False
+        for chunks in batched(chunk_list, _CHUNKS_PER_READ):
+            if shutil.disk_usage(self._chunks.folder).free < floor_bytes:
+                raise OSError(errno.ENOSPC, "the disk is almost full")
+            buffer, base = buffer_for(chunks), chunks[0].offset
+            if self._store.read_in_background(places, chunks, buffer, folders, may_lack=True):
                 return False
-            on_write(len(data) if self._chunks.put(chunk_name(row.group, chunk), data) else 0)
+            for chunk in chunks:
+                self._chunks.put(chunk_name(group, chunk), buffer[chunk.offset - base :][: chunk.length])
+            on_read(len(buffer))
         return True
 
-    def _flush(self, rows: Iterable[TrashRow]) -> None:
+    def _flush(self, rows: Sequence[TrashRow]) -> None:
         """Make the chunks of entries durable."""
-        for name in {chunk_name(row.group, chunk) for row in rows for chunk in self._trash.chunks_of(row)}:
-            with open_regular_file((self._chunks.folder / name).as_posix()) as file:
-                if sync_file_system(file):
-                    return
-                sync_all(file)
-        sync_folder(self._chunks.folder)
+        chunk_lists = list(map(self._trash.chunks_of, rows))
+        is_many = sum(map(len, chunk_lists)) > SYNC_EACH_MAX
+        for row, chunks in zip(rows, chunk_lists, strict=True):
+            for chunk in chunks:
+                with open_regular_file(f"{self._chunks.folder}/{chunk_name(row.group, chunk)}") as file:
+                    if is_many and sync_file_system(file):
+                        return
+                    sync_all(file)
+        if rows:
+            sync_folder(self._chunks.folder)
 
     def _save_usage(self, used_bytes: int) -> None:
         self.used_bytes = used_bytes
-        self._store.database.put_setting(_USED_SETTING, b"%d" % used_bytes)
+        with self._store.database.transaction():
+            self._store.database.put_setting(_USED_SETTING, b"%d" % used_bytes)
+            self._store.database.put_setting(_EXTRA_SETTING, b"%d" % self._extra_bytes)
 
     def collect(self, new: Sequence[TrashRow] = ()) -> list[TrashRow]:
         """Evict the entries that exceed the budget, and delete unused chunks.
 
-        The `new` entries compete with the stored ones. Returns those of them that fit.
+        The `new` entries compete with the stored ones, also for the space on the disk. Returns those of them that fit.
         """
         with self._lock:
-            rows = [*self._index.chunked_trash(), *new]
-            evicted, _ = self._select(rows, int(self.budget_bytes() * _LOW_WATERMARK))
-            admitted = [row for row in new if row not in evicted]
-            self._sweep(evicted, admitted)
+            stored, limits = self._index.chunked_trash(), self._limits()
+            if not new:
+                limits = limits._replace(disk_bytes=math.inf)
+            selection = self._select([*stored, *new], set(new), limits)
+            admitted = [row for row in new if row in selection.rows]
+            self._extra_bytes = selection.extra_bytes
+            is_disk_short = limits.disk_bytes < limits.budget_bytes + self._extra_bytes
+            reason = "newer content needs their space on the disk" if is_disk_short else _OVER_BUDGET
+            # A disk that has no space for the new entries is no reason to evict others.
+            self._sweep(
+                set(stored) - selection.rows if admitted or not is_disk_short else (), admitted, reason
+            )
         return admitted
 
     def forget(self, is_lost: Callable[[GroupKey], bool]) -> None:
@@ -204,18 +352,25 @@ class History:
         with self._lock:
             rows = [*whole, *(self._index.chunked_trash() if frees_home else ())]
             used_bytes = sum(self._parts(*rows).values())
-            evicted, excess_bytes = self._select(rows, used_bytes - needed_bytes)
-            if excess_bytes > 0:
+            limits = self._limits()._replace(disk_bytes=used_bytes - needed_bytes, budget_bytes=math.inf)
+            selection = self._select(rows, (), limits)
+            if (excess_bytes := selection.used_bytes - (used_bytes - needed_bytes)) > 0:
                 return excess_bytes
             if frees_home:
-                self._sweep(evicted, ())
-        spared = self._trash.evict(row for row in whole if row in evicted)
+                self._sweep(set(rows) - selection.rows, (), _FOR_DOWNLOAD)
+        spared = self._evict_whole([row for row in whole if row not in selection.rows], _FOR_DOWNLOAD)
         return max(0, excess_bytes + total_used_bytes(spared))
 
-    def _select(self, rows: Sequence[TrashRow], limit_bytes: int) -> tuple[set[TrashRow], int]:
-        """Return the entries to evict, and by how many bytes the others exceed a limit, which is normally negative.
+    def _evict_whole(self, rows: Sequence[TrashRow], reason: str) -> list[TrashRow]:
+        """Delete files from the trash, and return those that stay."""
+        spared = self._trash.evict(rows)
+        _log_eviction(set(rows).difference(spared), reason)
+        return spared
 
-        Three kinds of entries stay regardless:
+    def _select(self, rows: Sequence[TrashRow], new: Container[TrashRow], limits: Limits) -> Selection:
+        """Choose the entries that stay.
+
+        Besides the tagged versions, three kinds of entries stay regardless of the limits:
 
         - content that a running download wants;
         - a file whose local deletion is not published, because the group still counts this device as a copy of it;
@@ -227,27 +382,46 @@ class History:
         contents = {row.content for row in rows}
         wanted = self._index.contents_with(FileStatus.MISSING, contents)
         wanted.update(*list(self._store.pinned_lists.values()))
-        protected = {row for row in rows if own.get(row.file_key) == row.stored or row.content in wanted}
-        ranked = most_valuable_first(
+        protected = [
+            row
+            for row in rows
+            if own.get(row.file_key) == row.stored
+            or (row.content in wanted and not (row.is_snapshot and row in new))
+        ]
+        selection = Selection(self._parts, limits, new)
+        selection.choose(
             sorted(rows, key=lambda row: row.trashed_at),
+            protected,
+            list(self._kept_versions(rows)),
             self._index.contents_with(FileStatus.UNCHANGED, contents),
         )
-        retained: set[str] = set()
-        evicted = set()
-        for position, row in enumerate([*protected, *ranked]):
-            parts = self._parts(row)
-            added_bytes = sum(size for name, size in parts.items() if name not in retained)
-            if row in protected or (added_bytes <= limit_bytes and position < ENTRIES_MAX):
-                retained.update(parts)
-                limit_bytes -= added_bytes
-            else:
-                evicted.add(row)
-        return evicted, -limit_bytes
+        return selection
 
-    def _sweep(self, evicted: Container[TrashRow], new: Sequence[TrashRow]) -> None:
+    def _kept_versions(self, rows: Iterable[TrashRow]) -> Iterator[KeptVersion]:
+        """Yield the snapshots among `rows` that each `VersionToKeep` needs."""
+        snapshots: defaultdict[tuple[str, int], dict[bytes, TrashRow]] = defaultdict(dict)
+        for row in rows:
+            if row.is_snapshot and row.is_chunked and row.scope:
+                snapshots[row.group_key, row.share_id].setdefault(row.content, row)
+        pages: dict[tuple[object, bytes], tuple[list[TrashRow], bool]] = {}
+        for version in self._versions_to_keep():
+            share = str(version.group), version.share_id
+            if share not in snapshots or (manifest := self._store.manifest(version.manifest_id)) is None:
+                continue
+            for page in manifest.pages:
+                if (share, page.hash) not in pages:
+                    found = [
+                        snapshots[share].get(file.file_hash) for file in page.entries.files if file.size_bytes
+                    ]
+                    pages[share, page.hash] = list(filter(None, found)), all(found)
+            parts = [pages[share, page.hash] for page in manifest.pages]
+            is_complete = all(has_all for _, has_all in parts)
+            yield KeptVersion(share, [found for found, _ in parts], version.is_tagged, is_complete)
+
+    def _sweep(self, evicted: Container[TrashRow], new: Sequence[TrashRow], reason: str) -> None:
         """Delete the evicted entries, those that have lost a chunk, and the chunks that no other entry uses."""
         names = self._chunks.names()
-        retained = self._parts(*new, *self._incoming)
+        retained = self._parts(*new, *(row for rows in self._incoming.values() for row in rows))
         names.update(retained)  # These may have been written since the directory was listed.
         deleted = []
         for row in self._index.chunked_trash():
@@ -258,6 +432,8 @@ class History:
                 retained |= parts
         # The chunks go first, because on a full disk the database cannot be written before that.
         self._chunks.delete(names.difference(retained))
+        _log_eviction([row for row in deleted if row in evicted], reason)
+        _log_eviction([row for row in deleted if row not in evicted], "their chunks are missing")
         self._trash.evict(deleted)
         self._save_usage(sum(retained.values()))
 
@@ -273,3 +449,32 @@ class History:
                 for chunk in self._trash.chunks_of(row):
                     parts[chunk_name(group, chunk)] = disk_bytes(chunk.length)
         return parts
+
+
+def _batches(rows: Iterable[TrashRow]) -> Iterator[list[TrashRow]]:
+    """Group entries into short batches, because a crash or a stop loses the unfinished one."""
+    batch: list[TrashRow] = []
+    size_bytes = 0
+    for row in rows:
+        size_bytes += row.size_bytes
+        if batch and (len(batch) == BATCH_FILES or size_bytes > BATCH_BYTES_MAX):
+            yield batch
+            batch, size_bytes = [], row.size_bytes
+        batch.append(row)
+    if batch:
+        yield batch
+
+
+def _log_eviction(rows: Collection[TrashRow], reason: str) -> None:
+    by_share: defaultdict[str, list[TrashRow]] = defaultdict(list)
+    for row in rows:
+        by_share[f"{row.group.name}/{row.name}"].append(row)
+    for share, evicted in by_share.items():
+        log.info(
+            "%s: evicted %s (%s) from the history, because %s: %s",
+            share,
+            format_count(len(evicted), "file"),
+            format_size(sum(row.size_bytes for row in evicted)),
+            reason,
+            format_names(sorted(f"{row.path!r} of version {row.version}" for row in evicted)),
+        )

@@ -39,6 +39,7 @@ from peer.sync.publish.replace_guard import ReplaceGuard
 from peer.sync.publish.sender import VersionSender
 from peer.sync.publish.share import SharePublisher
 from peer.sync.publish.spooled import SpooledFiles
+from peer.sync.publish.tagged import TaggedVersions
 from peer.sync.receive.check import Checker
 from peer.sync.receive.fetch import FileFetcher
 from peer.sync.receive.hook import HookRunner
@@ -110,9 +111,10 @@ class SyncEngine:
             large_deletions,
         )
 
-        self._capturer = capturer = Capturer(store, history, file_threads, tasks)
+        self.capturer = capturer = Capturer(store, history, file_threads, agent.timings.rescan_seconds)
+        self.tagged_versions = TaggedVersions(agent, store, offers, downloads, copies, capturer)
         hashing = Hashing(store, capturer, file_threads, PrivacyGuard(store, offers.withdrawals))
-        sender = VersionSender(agent, store, offers, copies, scanner, large_deletions)
+        sender = VersionSender(agent, store, offers, copies, scanner, large_deletions, capturer)
         self.consent_guard = consent_guard = ConsentGuard(agent, store, copies, scanner, hashing)
         publisher = ChangePublisher(
             store,
@@ -172,7 +174,7 @@ class SyncEngine:
         self.folders = Folders(agent, store, trash, copies, scanner, hooks, top_level, consent_guard)
         self.answers = Answers(copies, rewinder, self.folders, self.deselection)
         self.gets = Gets(agent, downloads, copies, renames, binder, tasks)
-        self.shares = Shares(agent, offers, copies, renames, share_publisher, self.folders)
+        self.shares = Shares(agent, offers, copies, renames, share_publisher, self.folders, capturer)
         self._watcher = Watcher(copies, watches, scanner, top_level.scan, tasks, agent.timings)
 
         reporter = Reporter(agent.client, store.database, agent.peer_id, agent.records_owner, agent.timings)
@@ -198,7 +200,8 @@ class SyncEngine:
     def resume(self) -> None:
         """Start the downloads, hooks, captures and reports that no command is waiting for."""
         self.reconciler.resume()
-        self._capturer.resume({live.copy.id: live.copy for live in self.copies})
+        self._tasks.supervise("the copying into the history store", self.capturer.run)
+        self._tasks.supervise("the check of tagged versions", self.tagged_versions.run)
         self.rollout.start()
 
     async def forget(self, group: str, is_lost: Callable[[int | None], bool]) -> int:
@@ -216,6 +219,7 @@ class SyncEngine:
             folders = [folder for folder in self.copies.all_folders() if is_affected(folder.group)]
             copies = [live for live in self.copies if is_affected(live.copy.group)]
             count = len(folders) + sum(live.is_saved for live in copies)
+            count += await self.tagged_versions.forget(is_affected)
             for folder in folders:
                 await self.folders.remove(folder)
             for live in copies:

@@ -170,6 +170,8 @@ class Status(FrozenStruct):
     # The size of the history store. This and its budget are 0 while nothing is served.
     history_bytes: int = 0
     history_budget_bytes: int = 0
+    history_pending_bytes: int = 0  # Published content that is still being copied into the history store.
+    history_no_room_bytes: int = 0  # Published content that the budget or the disk has no room for.
     trackers: TrackerCount | None
     trackers_health: str  # Describes the quorum, and the effect of another failure.
     rollback_warning: str | None = (

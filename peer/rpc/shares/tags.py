@@ -36,7 +36,7 @@ async def set_tag(
     await _require_editor(host, head)
     async with AsyncExitStack() as keeping:
         if not is_key_user(engine.signed_in_as):
-            await keeping.enter_async_context(AsyncExitStack())
+            await keeping.enter_async_context(engine.tagged_versions.keep(version, on_progress))
         elif not tags_of(head, version.version):
             await _require_replica(host, group)
             await replica_wait.wait_for_replicas(

@@ -24,6 +24,7 @@ from peer.sharing.offers import Offers
 from peer.storage.trash import location
 from peer.sync.commands.folders import Folders
 from peer.sync.planning.situation import Confirm, Publish, Resend, Share
+from peer.sync.publish.capture import Capturer
 from peer.sync.publish.share import SharePublisher
 from peer.sync.state import transitions
 from peer.sync.state.copies import WorkingCopies
@@ -52,6 +53,7 @@ class Shares:
     _renames: Renames
     _share_publisher: SharePublisher
     _folders: Folders
+    _capturer: Capturer
 
     async def name_for(self, group: str, path: Path, name: str | None = None) -> tuple[Path, str]:
         """Return the real path, and the name to share it under. A working copy keeps its share's name."""
@@ -87,7 +89,7 @@ class Shares:
 
         With `name` None, `name_for` chooses the name. `is_offline` says that the caller has already found the
         trackers unreachable, so a request for a known group is queued at once. The result of a queued request
-        has `is_waiting` set.
+        has `is_waiting` set. Any other version is in the history store when this returns, or `history` says why not.
         """
         agent = self._agent
         if not is_offline or agent.credentials.group_id(group) is None:
@@ -105,6 +107,13 @@ class Shares:
             live = self._working_copy(key, share_name, path)
             try:
                 result = await self._publish_or_queue(live, request, on_progress, is_offline=is_offline)
+                if not result.is_waiting:
+                    result = replace(
+                        result, history=await self._capturer.capture_share(live.copy, on_progress)
+                    )
+            except asyncio.CancelledError:
+                self._capturer.capture_later(live.copy)  # The version may be published.
+                raise
             finally:
                 # Drop the working copy of a failed first `share`, unless something else still needs it.
                 copy = live.copy

@@ -1,166 +1,271 @@
-"""Decides when the history store takes snapshots of the files that this device publishes."""
+"""Decides when the history store takes snapshots of the files that this device publishes.
+
+A synced folder captures small changes before it publishes them, and `share` captures its version before it returns. A
+background task captures the rest: the published files in the index that have no snapshot. It saves no list of its own,
+so a restart continues it.
+"""
 
 from __future__ import annotations
 
 import asyncio
+import heapq
+import math
 import time
-from collections.abc import Container, Iterable, Iterator, Mapping
+from collections.abc import Callable, Container, Iterable, Iterator
 from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
-import msgspec
-
-from peer.home.records import WorkingCopy
-from peer.home.saved_setting import SavedSetting
+from cluster.api import types as t
+from peer.home.records import GroupKey, WorkingCopy
 from peer.manifest import Manifest
+from peer.sharing.offer_table import OfferState, load_offered
 from peer.storage.eviction import ENTRIES_MAX
-from peer.storage.history import BATCH_FILES, History
-from peer.storage.index import Row, RowChanges, disk_bytes
+from peer.storage.history import BATCH_FILES, History, Missed, VersionToKeep
+from peer.storage.index import ContentLocation, FileStatus, Row, RowChanges, Signature, TrashRow, disk_bytes
 from peer.storage.store import Store
 from peer.storage.threads import Author, FileThreads, OnRead
-from trimaran.formatting import format_size
-from trimaran.tasks import TaskSet
+from peer.storage.trash import Origin, as_snapshot
+from peer.sync.publish.progress import ByteCount, with_progress
+from trimaran.formatting import format_count, format_size
+from trimaran.reports import OnProgress
+from trimaran.tasks import wait_for_event
 
-FOREGROUND_BYTES_MAX: Final = 64 << 20  # A publish waits for this much, and for one batch of files at most.
-SMALL_SHARE_BYTES_MAX: Final = FOREGROUND_BYTES_MAX
-FILES_MAX: Final = ENTRIES_MAX // 2  # One version may take half of the store's entries.
-BATCH_BYTES_MAX: Final = 2 << 20
-# The pause after each new chunk in the background, which limits it to about 30 MB/s.
-PAUSE_SECONDS: Final = 0.002
-# The pause while the store has served a transfer within this time. Capturing then almost stops.
+FOREGROUND_BYTES_MAX: Final = (
+    64 << 20
+)  # An automatic publish waits for this much, and for one batch of files at most.
+FILES_MAX: Final = ENTRIES_MAX // 2  # An automatic version may take half of the store's entries.
+# While the store has served a transfer within this time, the background task pauses as long after each step.
 BUSY_PAUSE_SECONDS: Final = 0.5
-SETTING: Final = "unfinished captures"
+STEP_BYTES: Final = 2 << 20
+# Files that did not fit are tried again after this many times the duration of the attempt, within these limits.
+RETRY_FACTOR: Final = 1000
+RETRY_SECONDS_MAX: Final = 6 * 3600.0
+_FILE_COST_BYTES: Final = 64 << 10  # Copying a file takes as long as copying this many bytes more.
 _AUTHOR: Final = Author("", "capture")
+_REMEDY: Final = "Free some disk space, raise `history_size`, or add a replica."
+
+
+def versions_to_keep(store: Store, owner: str, user: str) -> list[VersionToKeep]:
+    """Return the offered versions that are pinned for a tag, or that `user` shared by hand, newest first. Blocks."""
+    found = []
+    for offer in load_offered(store.database, owner):
+        by_hand = [one.version_id for one in offer.versions if one.shared_by == user and not one.is_automatic]
+        if offer.is_pinned or (by_hand and offer.state is not OfferState.REMOVED):
+            version = VersionToKeep(offer.group, offer.share_id, offer.manifest_id, offer.is_pinned)
+            found.append((max(by_hand, default=0), version))
+    return [version for _, version in sorted(found, reverse=True)]
 
 
 @dataclass(eq=False)
 class Capturer:
-    """Captures small changes before they are published, and the rest afterwards. This is a best effort."""
+    """Use only from the event loop."""
 
     _store: Store
     _history: History
     _file_threads: FileThreads
-    _tasks: TaskSet
+    _retry_seconds_min: float
 
     def __post_init__(self) -> None:
-        # The version that `capture_share` has yet to finish, by the id of its working copy. It outlasts a restart.
-        self._setting = SavedSetting(
-            self._store.database, SETTING, lambda: msgspec.msgpack.encode(self._unfinished)
-        )
-        self._unfinished: dict[int, int] = self._setting.load(dict[int, int]) or {}
+        # The work of `run`, by the id of a working copy: some of its paths, or None for all of them.
+        self._due: dict[int, set[str] | None] = {}
+        self._has_work = asyncio.Event()
+        self._retry_at: dict[int, float] = {}  # Monotonic times, by the id of a working copy.
+        self._no_room_bytes: dict[int, int] = {}  # By the id of a working copy.
+        self._running: set[ByteCount] = set()
 
-    def resume(self, copies: Mapping[int, WorkingCopy]) -> None:
-        """Continue the captures of `capture_share` that a restart has interrupted. `copies` are by id."""
-        self._unfinished = {
-            copy_id: version for copy_id, version in self._unfinished.items() if copy_id in copies
-        }
-        for copy_id, version in self._unfinished.items():
-            self._tasks.start(self._capture_large_share(copies[copy_id], version))
+    @property
+    def pending_bytes(self) -> int:
+        """How much the running captures have yet to copy."""
+        return sum(max(0, count.size_bytes - count.done_bytes) for count in self._running)
+
+    @property
+    def no_room_bytes(self) -> int:
+        """The size of the published files that have no snapshot, because the store had no room for them."""
+        return sum(size for copy_id, size in self._no_room_bytes.items() if copy_id in self._store.copies)
+
+    # --- Before an automatic publish ---
 
     async def capture_now(self, copy: WorkingCopy, rows: RowChanges, urgent: Container[str]) -> set[str]:
         """Capture the `urgent` and the smallest files before they are published. Return the paths that have a snapshot."""
+
+        def capture() -> set[str]:
+            files = dict(_smallest(_with_content(rows.items()), FOREGROUND_BYTES_MAX, urgent)[:BATCH_FILES])
+            places = {
+                row.content: [ContentLocation(copy.id, path, FileStatus.CHANGED, None, row.is_dereferenced)]
+                for path, row in files.items()
+            }
+            missed = self._history.capture(list(self._snapshots(copy, files.items(), 0)), places=places)
+            lost = {row.content for row in (*missed.no_room, *missed.unreadable)}
+            return {path for path, row in files.items() if row.content not in lost}
+
         # Without a share id, no withdrawal could find the snapshots.
-        if not copy.share_id:
-            return set()
-        files = await asyncio.to_thread(_smallest, rows, FOREGROUND_BYTES_MAX, urgent)
-        if not files:
-            return set()
-        return await asyncio.to_thread(self._history.capture, copy, dict(files[:BATCH_FILES]), 0)
+        return await asyncio.to_thread(capture) if copy.share_id and rows else set()
 
-    async def capture_share(self, copy: WorkingCopy, manifest: Manifest, version: int) -> str:
-        """Capture all files of a version that `share` has just published, in the background unless it is small.
+    def _snapshots(
+        self, copy: WorkingCopy, files: Iterable[tuple[str, Row]], version: int
+    ) -> Iterator[TrashRow]:
+        origin = Origin(copy.group, copy.share_id, copy.name, self._store.home.folder, version)
+        return (as_snapshot(origin.entry(path, row.signature), row.content) for path, row in files)
 
-        Returns a line for the user about what is kept, which is empty for a small share.
-        """
+    # --- For a command ---
 
-        def capture() -> None:
-            self._capture_new(copy, dict(_with_content(self._rows(copy))), version, lambda _: None)
+    async def capture_version(
+        self,
+        group: GroupKey,
+        version: t.FileView,
+        manifest: Manifest,
+        top: str,
+        on_progress: OnProgress,
+        only: Container[bytes] | None = None,
+    ) -> Missed:
+        """Capture the files of a version, or `only` those with these hashes. `top` is its name on the disk."""
+        origin = Origin(group, version.share_id, version.name, self._store.home.folder, version.version)
+        count = ByteCount()
 
-        if manifest.size_bytes <= SMALL_SHARE_BYTES_MAX and len(manifest.files) <= BATCH_FILES:
-            await asyncio.to_thread(capture)
-            return ""
-        note = await asyncio.to_thread(self._describe_capture, manifest)
-        self._unfinished[copy.id] = version
-        await self._save_unfinished()
-        self._tasks.start(self._capture_large_share(copy, version))
-        return note
-
-    async def _capture_large_share(self, copy: WorkingCopy, version: int) -> None:
-        def capture(on_read: OnRead) -> None:
-            self._capture_slowly(copy, self._rows(copy), version, on_read)
-
-        await self._file_threads.run(capture, author=_AUTHOR)
-        if self._unfinished.get(copy.id) == version:
-            del self._unfinished[copy.id]
-            await self._save_unfinished()
-
-    async def _save_unfinished(self) -> None:
-        self._setting.mark_changed()
-        await self._setting.save()
-
-    def _rows(self, copy: WorkingCopy) -> RowChanges:
-        return dict(self._store.index.iter_rows(copy))
-
-    def _describe_capture(self, manifest: Manifest) -> str:
-        """Say whether `_capture_slowly` will take all files of a version. Blocks."""
-        if len(manifest.files) > FILES_MAX:
-            reason = f"has more than the {FILES_MAX:,} files that this device's history keeps"
-        else:
-            size_bytes = sum(disk_bytes(file.size_bytes) for file in manifest.files)
-            if size_bytes <= (bytes_max := self._history.file_bytes_max()):
-                return (
-                    "For rollbacks, this device now copies this version into its history in the background, "
-                    f"which takes up to {format_size(size_bytes)}."
+        def capture(on_read: OnRead) -> Missed:
+            blocked = self._store.withdrawn_from(group, version.share_id).blocked_hashes(manifest)
+            rows = (
+                as_snapshot(
+                    origin.entry(
+                        f"{top}/{file.path}".rstrip("/"), Signature(file.size_bytes, file.mtime_ns, 0)
+                    ),
+                    file.file_hash,
                 )
-            reason = f"exceeds the {format_size(bytes_max)} that `history_size` and the free disk space allow for one version"
-        return f"This version {reason}, so it can become unavailable when its files are overwritten. A replica prevents that."
+                for file in manifest.files
+                if file.size_bytes
+                and file.file_hash not in blocked
+                and (only is None or file.file_hash in only)
+            )
+            return self._capture(list(self._history.lacking(rows)), count, on_read)
 
-    def capture_later(self, copy: WorkingCopy, rows: RowChanges, version: int) -> None:
-        """Capture the published files that have no snapshot yet, in the background."""
-        work = partial(self._capture_slowly, copy, rows, version)
-        self._tasks.start(self._file_threads.run(work, author=_AUTHOR))
+        work = self._run_counted(capture, count, author=None)
+        describe = partial(count.progress, group.name, version.name, message="copying into the history")
+        return await with_progress(work, describe, on_progress)
 
-    def _capture_slowly(self, copy: WorkingCopy, rows: RowChanges, version: int, on_read: OnRead) -> None:
-        def pause(written_bytes: int) -> None:
-            on_read(written_bytes)
-            if written_bytes:
-                is_busy = time.monotonic() - self._store.last_read_at < BUSY_PAUSE_SECONDS
-                time.sleep(BUSY_PAUSE_SECONDS if is_busy else PAUSE_SECONDS)
+    async def capture_share(self, copy: WorkingCopy, on_progress: OnProgress) -> str:
+        """Capture the version that `share` has just published. Return a warning unless all of it is kept."""
+        # A send link has no group, and no other version.
+        if copy.base is None or not copy.group.name:
+            return ""
+        if (manifest := await asyncio.to_thread(self._store.manifest, copy.base.manifest_id)) is None:
+            return ""
+        missed = await self.capture_version(copy.group, copy.base, manifest, copy.top, on_progress)
+        self._note_no_room(copy.id, _size_of(missed.no_room), self._retry_seconds_min)
+        if missed.unreadable:
+            others = len(missed.unreadable) - 1
+            return (
+                f"{missed.unreadable[0].path}{f' and {format_count(others, "other file")}' if others else ''} changed "
+                "before it was copied into the history, so this version is incomplete on this device. Share it again."
+            )
+        if missed.no_room:
+            return (
+                f"This device's history has no room for {format_size(_size_of(missed.no_room))} of this version, so it "
+                f"can become unavailable when its files are overwritten. {_REMEDY}"
+            )
+        return ""
 
-        smallest = _smallest(rows, self._history.file_bytes_max())
-        for batch in _batches(smallest[:FILES_MAX]):
-            self._capture_new(copy, batch, version, pause)
+    def _capture(self, rows: list[TrashRow], count: ByteCount, on_read: OnRead) -> Missed:
+        count.size_bytes = _size_of(rows)
+        return self._history.capture(rows, on_read) if rows else Missed([], [])
 
-    def _capture_new(self, copy: WorkingCopy, files: dict[str, Row], version: int, on_read: OnRead) -> None:
-        """Capture those of the files that have no snapshot yet. Blocks."""
-        known = self._store.index.trash_with_content(copy.group, (row.content for row in files.values()))
-        taken = {(row.share_id, row.content) for row in known if row.is_snapshot}
-        if new := {path: row for path, row in files.items() if (copy.share_id, row.content) not in taken}:
-            self._history.capture(copy, new, version, on_read)
+    async def _run_counted[T](
+        self, work: Callable[[OnRead], T], count: ByteCount, *, author: Author | None
+    ) -> T:
+        self._running.add(count)
+        try:
+            return await self._file_threads.run(work, count.add, author=author)
+        finally:
+            self._running.remove(count)
+
+    # --- In the background ---
+
+    def capture_later(self, copy: WorkingCopy, paths: Iterable[str] | None = None) -> None:
+        """Have `run` capture the published files of a working copy, or only those at these paths."""
+        if paths is None:
+            self._due[copy.id] = None
+        elif (due := self._due.setdefault(copy.id, set())) is not None:
+            due.update(paths)
+        self._has_work.set()
+
+    async def run(self) -> None:
+        """Capture the published files that have no snapshot, until cancelled."""
+        self._due = dict.fromkeys(self._store.copies)
+        while True:
+            self._has_work.clear()
+            for copy_id, retry_at in list(self._retry_at.items()):
+                if retry_at <= time.monotonic():
+                    self._due[copy_id] = None
+                    del self._retry_at[copy_id]
+            while self._due:
+                copy_id = next(iter(self._due))
+                paths = self._due.pop(copy_id)
+                if (copy := self._store.copies.get(copy_id)) and copy.group.name and not copy.is_removed:
+                    await self._catch_up(copy, paths)
+            next_at = min(self._retry_at.values(), default=math.inf)
+            await wait_for_event(self._has_work, min(next_at - time.monotonic(), RETRY_SECONDS_MAX))
+
+    async def _catch_up(self, copy: WorkingCopy, paths: set[str] | None) -> None:
+        count, started_at = ByteCount(), time.monotonic()
+        work = partial(self._capture_published, copy, paths, count)
+        no_room_bytes = await self._run_counted(work, count, author=_AUTHOR)
+        if paths is not None:
+            no_room_bytes += self._no_room_bytes.get(copy.id, 0)
+        self._note_no_room(copy.id, no_room_bytes, RETRY_FACTOR * (time.monotonic() - started_at))
+
+    def _note_no_room(self, copy_id: int, size_bytes: int, retry_seconds: float) -> None:
+        self._no_room_bytes[copy_id] = size_bytes
+        if size_bytes:
+            seconds = min(max(retry_seconds, self._retry_seconds_min), RETRY_SECONDS_MAX)
+            self._retry_at.setdefault(copy_id, time.monotonic() + seconds)
+            self._has_work.set()
+
+    def _capture_published(
+        self, copy: WorkingCopy, paths: set[str] | None, count: ByteCount, on_read: OnRead
+    ) -> int:
+        """Capture published files that have no snapshot, and return the size of those that do not fit. Blocks."""
+        if (base := copy.base) is None:
+            return 0
+        index, unpaused_bytes, lacking_bytes = self._store.index, 0, 0
+
+        def pause(size_bytes: int) -> None:
+            nonlocal unpaused_bytes
+            on_read(size_bytes)
+            unpaused_bytes += size_bytes + _FILE_COST_BYTES
+            if (
+                unpaused_bytes >= STEP_BYTES
+                and time.monotonic() - self._store.last_read_at < BUSY_PAUSE_SECONDS
+            ):
+                unpaused_bytes = 0
+                time.sleep(BUSY_PAUSE_SECONDS)
+
+        def lacking() -> Iterator[TrashRow]:
+            nonlocal lacking_bytes
+            files = index.published_files(copy) if paths is None else index.rows_at(copy, paths)
+            for row in self._history.lacking(self._snapshots(copy, _with_content(files), base.version)):
+                on_read(0)
+                lacking_bytes += row.size_bytes
+                yield row
+
+        if base.is_automatic:
+            rows = heapq.nsmallest(FILES_MAX, lacking(), key=lambda row: row.size_bytes)
+        else:
+            rows = list(lacking())
+        return lacking_bytes - _size_of(rows) + _size_of(self._capture(rows, count, pause).no_room)
 
 
-def _batches(files: Iterable[tuple[str, Row]]) -> Iterator[dict[str, Row]]:
-    """Group files into short batches, because a batch loses the files that are replaced before it ends."""
-    batch: dict[str, Row] = {}
-    size_bytes = 0
-    for path, row in files:
-        size_bytes += row.signature.size_bytes
-        if batch and (len(batch) == BATCH_FILES or size_bytes > BATCH_BYTES_MAX):
-            yield batch
-            batch, size_bytes = {}, row.signature.size_bytes
-        batch[path] = row
-    if batch:
-        yield batch
+def _size_of(rows: Iterable[TrashRow]) -> int:
+    return sum(row.size_bytes for row in rows)
 
 
-def _with_content(rows: RowChanges) -> list[tuple[str, Row]]:
-    return [(path, row) for path, row in rows.items() if row and row.is_file and row.signature.size_bytes]
+def _with_content(rows: Iterable[tuple[str, Row | None]]) -> Iterator[tuple[str, Row]]:
+    return ((path, row) for path, row in rows if row and row.is_file and row.signature.size_bytes)
 
 
-def _smallest(rows: RowChanges, total_bytes: int, urgent: Container[str] = ()) -> list[tuple[str, Row]]:
+def _smallest(
+    files: Iterable[tuple[str, Row]], total_bytes: int, urgent: Container[str]
+) -> list[tuple[str, Row]]:
     """Return the `urgent` files and then the smallest ones, as far as they fit into `total_bytes`."""
-    files = _with_content(rows)
     chosen = []
     for path, row in sorted(files, key=lambda item: (item[0] not in urgent, item[1].signature.size_bytes)):
         if (size_bytes := disk_bytes(row.signature.size_bytes)) <= total_bytes:

@@ -123,7 +123,7 @@ class ChangePublisher:
             if (version := await self._sender.try_send_version(live, manifest, pending)) is None:
                 return
             await self._sender.record_version(live, version, manifest, updates, is_whole=head is None)
-            self._capturer.capture_later(live.copy, written, version.version)
+            self._capturer.capture_later(live.copy, written)
         live.local.restart_timeouts(updates, time.monotonic())
         live.local.note_left_out(changes.keys() - updates.keys(), time.monotonic())
         rescanned = live.local.forget_published(updates)

@@ -26,13 +26,12 @@ from peer.sync.planning.next_version import Tree
 from peer.sync.privacy.guard import GetManifest, PrivacyGuard
 from peer.sync.privacy.scan_options import saved_scan_options
 from peer.sync.publish.capture import Capturer
+from peer.sync.publish.progress import ByteCount, with_progress
 from peer.sync.state.live_copy import LiveCopy
 from trimaran.errors import ConflictError, DeniedError, UsageError
-from trimaran.reports import Progress, State
-from trimaran.tasks import cancel_and_wait
+from trimaran.reports import Progress
 
 _CORES: Final = os.cpu_count() or 1
-PROGRESS_SECONDS: Final = 0.25
 
 
 @dataclass(eq=False)
@@ -49,29 +48,19 @@ class Hashing:
 
         Raises `TrimaranError` if a file cannot be read, changes meanwhile, or must stay on this device.
         """
-        copy, loop = live.copy, asyncio.get_running_loop()
+        copy = live.copy
         hasher = await asyncio.to_thread(Hasher, found, found.files, copy.group, self._store.index)
-        started_at = loop.time()
-        hashing = asyncio.create_task(hasher.run(self._file_threads, _CORES))
-        try:
-            while not hashing.done():
-                await asyncio.wait({hashing}, timeout=PROGRESS_SECONDS)
-                done_bytes = min(hasher.done_bytes, hasher.size_bytes)
-                rate = done_bytes / max(loop.time() - started_at, 1e-6)
-                progress = Progress(
-                    group=copy.group.name,
-                    name=copy.name,
-                    state=State.HASHING,
-                    done_bytes=done_bytes,
-                    size_bytes=hasher.size_bytes,
-                    rate_bytes_per_second=rate,
-                    seconds_left=(hasher.size_bytes - done_bytes) / rate if rate else None,
-                )
-                for listener in live.listeners:
-                    listener(progress)
-            hashing.result()
-        finally:
-            await cancel_and_wait(hashing)
+
+        def describe(seconds: float) -> Progress:
+            return ByteCount(hasher.size_bytes, hasher.done_bytes).progress(
+                copy.group.name, copy.name, seconds
+            )
+
+        def notify(progress: Progress) -> None:
+            for listener in live.listeners:
+                listener(progress)
+
+        await with_progress(hasher.run(self._file_threads, _CORES), describe, notify)
         found.issues = hasher.issues
         raise_for_issues(found)
         if hasher.changed:

@@ -31,6 +31,7 @@ from peer.sync.change_log import log_publish, routine_log, subject_of
 from peer.sync.large_deletions import LargeDeletions
 from peer.sync.planning import next_version
 from peer.sync.planning.situation import Confirm, Resend, Situation
+from peer.sync.publish.capture import Capturer
 from peer.sync.publish.retention import Retention
 from peer.sync.scan.comparison import is_behind_link
 from peer.sync.scan.scanner import Scanner
@@ -56,6 +57,7 @@ class VersionSender:
     _copies: WorkingCopies
     _scanner: Scanner
     _large_deletions: LargeDeletions
+    _capturer: Capturer
 
     def __post_init__(self) -> None:
         self._retention = Retention(self._store.manifest)
@@ -224,13 +226,14 @@ class VersionSender:
             )
             # No update has touched these paths since this device published them, so a link there is the user's own.
             for path, row in rows.items():
-                if row is not None and row.is_file and is_behind_link(copy, path):
-                    rows[path] = replace(row, is_dereferenced=True)
+                if row is not None and row.is_file:
+                    rows[path] = replace(row, is_published=True, is_dereferenced=is_behind_link(copy, path))
             # The carried content is not on disk, so with its rows it would look deleted or overwritten.
             return rows | dict.fromkeys(pending.carried)
 
         updates = await asyncio.to_thread(published_rows)
         await self.record_version(live, step.version, manifest, updates, is_whole=parent is None)
+        self._capturer.capture_later(live.copy, updates)
         await self._scanner.scan(live)
 
     async def _find_withdrawn_version(

@@ -282,8 +282,8 @@ class SharePublisher:
             live.apply(transitions.end_request)
         await self._sender.record_version(live, version, manifest, changed, is_whole=True)
         saved_at, warnings = await self._spool.move_into_place(live) if request.is_spooled else ("", [])
-        history = await self._capturer.capture_share(live.copy, manifest, version.version)
-        if request.is_queued:
+        if request.is_queued:  # Otherwise the command takes the snapshots.
+            self._capturer.capture_later(live.copy)
             live.apply(transitions.end_request)
             await self._copies.save(live)
         return replace(
@@ -295,7 +295,6 @@ class SharePublisher:
             version=version.version,
             warnings=(*prepared.result.warnings, *warnings),
             saved_at=saved_at,
-            history=history,
         )
 
     async def _current_head(self, copy: WorkingCopy) -> t.FileView | None:

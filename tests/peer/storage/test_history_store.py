@@ -18,9 +18,9 @@ from msgspec.structs import replace
 
 from peer.home.records import GroupKey
 from peer.storage.history import History
-from peer.storage.index import ContentScope, TrashReason
+from peer.storage.index import ContentScope, TrashReason, TrashRow
 from peer.storage.plan import Policy
-from peer.storage.trash import TRASH, Trash
+from peer.storage.trash import TRASH, Origin, Trash, as_snapshot
 from testkit.files import write
 from testkit.peers.manifests import Shared, write_content
 from testkit.peers.receiver import CREW, Killed, Receiver, before_each_call, kill_at
@@ -43,6 +43,13 @@ def update(ben: Receiver, **files: bytes) -> None:
 
 def serves(ben: Receiver, data: bytes, group: GroupKey = CREW) -> bool:
     return ben.store.read_range(group, Shared({"file": data}).manifest.files[0], 0, len(data)) == data
+
+
+def snapshots(ben: Receiver) -> list[TrashRow]:
+    """Return a new snapshot of each current file, for `History.capture`."""
+    origin = Origin(CREW, 0, "boat", ben.store.home.folder, version=1)
+    rows = ben.store.index.rows(ben.copy).items()
+    return [as_snapshot(origin.entry(path, row.signature), row.content) for path, row in rows if row.is_file]
 
 
 def stored_bytes(ben: Receiver) -> int:
@@ -94,8 +101,8 @@ def test_snapshots_of_new_files_do_not_evict_earlier_versions(ben: Receiver) -> 
     for save in range(3):
         update(ben, notes=blob(save))
     update(ben, notes=b"last", **{f"photo{number}": blob(number) for number in range(10, 20)})
-    photos = {path: row for path, row in ben.store.index.rows(ben.copy).items() if "photo" in path}
-    assert len(ben.history.capture(ben.copy, photos, version=4)) == 1
+    photos = [row for row in snapshots(ben) if "photo" in row.path]
+    assert len(ben.history.capture(photos).no_room) == len(photos) - 1
     assert all(serves(ben, blob(save)) for save in range(3))
 
 
@@ -246,7 +253,7 @@ def test_a_fault_in_any_operation_loses_nothing(
         ben.get({"file": old, "notes": b"theirs"})
         write_content(ben.target, {"notes": b"my edit"})
         ben.get(current, Policy.REPLACE)
-        files = {path: row for path, row in ben.store.index.rows(ben.copy).items() if row.is_file}
+        files = snapshots(ben)
         calls = []
 
         def hook(call: int) -> None:
@@ -254,7 +261,7 @@ def test_a_fault_in_any_operation_loses_nothing(
             fault_at(number)(call)
 
         with suppress(Killed, OSError), before_each_call(hook):
-            ben.history.capture(ben.copy, files, version=2)
+            ben.history.capture(files)
             ben.history.absorb(ben.trash.rows())
             ben.history.collect()
             if number not in calls:  # Otherwise there may be no snapshot to evict.

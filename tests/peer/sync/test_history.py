@@ -4,16 +4,10 @@ from __future__ import annotations
 
 import os
 import random
-import threading
-from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 
-from peer.storage.history import History
-from peer.storage.index import TrashRow
-from peer.storage.threads import OnRead
 from testkit.files import names, read, write
 from testkit.peers.devices import Device, Devices, fails
 from testkit.waiting import eventually, until
@@ -234,96 +228,3 @@ async def test_the_source_of_an_old_version_is_not_offered_its_successor_from_an
     await ana.share(write(tmp_path / "snapshot", weights=b"first"), name="model")
     await ana.share(write(tmp_path / "tuned", weights=b"second"), name="model", replace=True)
     assert [row.has_new_version for row in await ana.transfers.list()] == [False, False]
-
-
-async def test_a_large_share_is_rolled_back_after_its_files_were_overwritten(
-    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("peer.sync.publish.capture.SMALL_SHARE_BYTES_MAX", 0)
-    ana = await devices.add("ana")
-    shared = await ana.share(model := write(tmp_path / "model", weights=BIG))
-    assert "copies this version" in shared.history and "3.0 MiB" in shared.history
-    await until(ana.internals.engine.store.index.chunked_trash, what="the snapshot")
-
-    await ana.share(write(model, weights=b"bad"), replace=True)
-    await ana.restore("boats/model@1")
-    await ana.get("boats/model", tmp_path / "restored")
-    assert read(tmp_path / "restored/model") == {"weights": BIG}
-
-
-async def test_share_says_that_a_version_exceeds_the_history(
-    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("peer.sync.publish.capture.SMALL_SHARE_BYTES_MAX", 1 << 20)
-    ana = await devices.add("ana", history_bytes=4 << 20)
-    assert (await ana.share(write(tmp_path / "small", weights=b"1"))).history == ""
-    shared = await ana.share(write(tmp_path / "model", weights=BIG))
-    assert (
-        "can become unavailable when its files are overwritten" in shared.history
-        and "replica" in shared.history
-    )
-
-
-@contextmanager
-def paused_capture(monkeypatch: pytest.MonkeyPatch, path: str) -> Iterator[threading.Event]:
-    """Capture in the background, and pause after the first copy of a path until the block ends. Yield that event."""
-    has_paused, may_continue, write_chunks = threading.Event(), threading.Event(), History._write
-
-    def write_and_pause(history: History, row: TrashRow, descriptor: int, on_write: OnRead) -> bool:
-        is_written = write_chunks(history, row, descriptor, on_write)
-        if row.path == path and not has_paused.is_set():
-            has_paused.set()
-            may_continue.wait()
-        return is_written
-
-    monkeypatch.setattr("peer.sync.publish.capture.SMALL_SHARE_BYTES_MAX", 100)
-    monkeypatch.setattr(History, "_write", write_and_pause)
-    try:
-        yield has_paused
-    finally:
-        may_continue.set()
-
-
-def snapshots(device: Device) -> set[tuple[str, int]]:
-    """Return the path and the size of each entry in a device's history store."""
-    return {(row.path, row.size_bytes) for row in device.internals.engine.store.index.chunked_trash()}
-
-
-async def test_a_file_is_in_the_history_while_a_larger_one_is_still_copied(
-    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    ana = await devices.add("ana")
-    with paused_capture(monkeypatch, "model/weights") as has_paused:
-        await ana.share(write(tmp_path / "model", config=b"1", weights=BIG))
-        await until(has_paused.is_set)
-        assert snapshots(ana) == {("model/config", 1)}
-
-
-async def test_another_share_does_not_keep_the_snapshot_of_a_withdrawn_version(
-    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    ana = await devices.add("ana")
-    # The capture goes on with the larger file, so the pause there shows that the first one is done.
-    with paused_capture(monkeypatch, "model/weights") as has_gone_on:
-        with paused_capture(monkeypatch, "model/secret") as has_paused:
-            await ana.share(model := write(tmp_path / "model", secret=BIG, weights=BIG + b"1"))
-            await until(has_paused.is_set)
-            await ana.share(write(tmp_path / "other", secret=BIG))
-            await ana.share(write(model, secret=None, weights=None, notes=b"clean"), replace=True, force=True)
-            await ana.rm("boats/model@1")
-            write(model, weights=BIG + b"1")
-        await until(has_gone_on.is_set)
-        assert ("model/secret", len(BIG)) not in snapshots(ana)
-
-
-async def test_the_capture_of_a_share_continues_after_a_restart(
-    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("peer.sync.publish.capture.SMALL_SHARE_BYTES_MAX", 0)
-    ana = await devices.add("ana")
-    with monkeypatch.context() as slow:
-        slow.setattr("peer.sync.publish.capture.PAUSE_SECONDS", 1)
-        await ana.share(write(tmp_path / "model", weights=BIG))
-        await ana.stop()
-    await ana.start()
-    await until(lambda: snapshots(ana) == {("model/weights", len(BIG))})
