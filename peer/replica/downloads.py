@@ -127,7 +127,7 @@ class ReplicaDownloads:
     async def plan(self, head: t.FileView, first: int, missing: list[t.FileView]) -> list[DownloadJob]:
         """Create jobs for the `missing` versions of a share, as far as lanes and space allow.
 
-        `missing` must be ordered newest first. If it includes the head, that entry must be the same object as
+        `missing` must be ordered by priority. If it includes the head, that entry must be the same object as
         `head`, because lanes are chosen by identity. `first` is the first version number of the replica's
         claim.
 

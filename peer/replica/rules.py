@@ -54,7 +54,7 @@ class EvictionStep(Enum):
 
 
 class StoreVersions(Struct, frozen=True):
-    """Store the versions from the number `first` on. `missing` are those still to download, newest first."""
+    """Store the versions from the number `first` on. `missing` are those still to download, in that order."""
 
     first: int
     missing: list[t.FileView]
@@ -91,4 +91,7 @@ def next_replica_action(
         for version in reversed(assignment.versions)
         if version.version >= first and version.manifest_id not in local.whole
     ]
+    # If the space runs out, the versions that are left out must be untagged ones.
+    head = assignment.versions[-1]
+    missing.sort(key=lambda version: version is not head and version.version not in head.tags.values())
     return StoreVersions(first, missing)

@@ -35,9 +35,11 @@ FOREGROUND_BYTES_MAX: Final = (
     64 << 20
 )  # An automatic publish waits for this much, and for one batch of files at most.
 FILES_MAX: Final = ENTRIES_MAX // 2  # An automatic version may take half of the store's entries.
-# While the store has served a transfer within this time, the background task pauses as long after each step.
-BUSY_PAUSE_SECONDS: Final = 0.5
-STEP_BYTES: Final = 2 << 20
+# While the store has served a transfer within `BUSY_SECONDS`, copying pauses after each step. It goes on at 16 MB/s.
+BUSY_SECONDS: Final = 0.5
+PAUSE_SECONDS: Final = 0.25
+STEP_BYTES: Final = 4 << 20
+COMMAND_PAUSE_SECONDS_MAX: Final = 10.0  # A command then copies at full speed, because its user is waiting.
 # Files that did not fit are tried again after this many times the duration of the attempt, within these limits.
 RETRY_FACTOR: Final = 1000
 RETRY_SECONDS_MAX: Final = 6 * 3600.0
@@ -137,7 +139,7 @@ class Capturer:
                 and file.file_hash not in blocked
                 and (only is None or file.file_hash in only)
             )
-            return self._capture(list(self._history.lacking(rows)), count, on_read)
+            return self._capture(list(self._history.lacking(rows)), count, on_read, COMMAND_PAUSE_SECONDS_MAX)
 
         work = self._run_counted(capture, count, author=None)
         describe = partial(count.progress, group.name, version.name, message="copying into the history")
@@ -165,9 +167,22 @@ class Capturer:
             )
         return ""
 
-    def _capture(self, rows: list[TrashRow], count: ByteCount, on_read: OnRead) -> Missed:
-        count.size_bytes = _size_of(rows)
-        return self._history.capture(rows, on_read) if rows else Missed([], [])
+    def _capture(
+        self, rows: list[TrashRow], count: ByteCount, on_read: OnRead, pause_seconds_max: float
+    ) -> Missed:
+        """Take snapshots, and pause for transfers, which compete for the processor and the disk. Blocks."""
+        count.size_bytes, unpaused_bytes = _size_of(rows), 0
+
+        def pause(size_bytes: int) -> None:
+            nonlocal unpaused_bytes, pause_seconds_max
+            on_read(size_bytes)
+            unpaused_bytes += size_bytes + _FILE_COST_BYTES
+            is_busy = time.monotonic() - self._store.last_read_at < BUSY_SECONDS
+            if is_busy and unpaused_bytes >= STEP_BYTES and pause_seconds_max > 0:
+                unpaused_bytes, pause_seconds_max = 0, pause_seconds_max - PAUSE_SECONDS
+                time.sleep(PAUSE_SECONDS)
+
+        return self._history.capture(rows, pause) if rows else Missed([], [])
 
     async def _run_counted[T](
         self, work: Callable[[OnRead], T], count: ByteCount, *, author: Author | None
@@ -226,18 +241,7 @@ class Capturer:
         """Capture published files that have no snapshot, and return the size of those that do not fit. Blocks."""
         if (base := copy.base) is None:
             return 0
-        index, unpaused_bytes, lacking_bytes = self._store.index, 0, 0
-
-        def pause(size_bytes: int) -> None:
-            nonlocal unpaused_bytes
-            on_read(size_bytes)
-            unpaused_bytes += size_bytes + _FILE_COST_BYTES
-            if (
-                unpaused_bytes >= STEP_BYTES
-                and time.monotonic() - self._store.last_read_at < BUSY_PAUSE_SECONDS
-            ):
-                unpaused_bytes = 0
-                time.sleep(BUSY_PAUSE_SECONDS)
+        index, lacking_bytes = self._store.index, 0
 
         def lacking() -> Iterator[TrashRow]:
             nonlocal lacking_bytes
@@ -251,7 +255,9 @@ class Capturer:
             rows = heapq.nsmallest(FILES_MAX, lacking(), key=lambda row: row.size_bytes)
         else:
             rows = list(lacking())
-        return lacking_bytes - _size_of(rows) + _size_of(self._capture(rows, count, pause).no_room)
+        return (
+            lacking_bytes - _size_of(rows) + _size_of(self._capture(rows, count, on_read, math.inf).no_room)
+        )
 
 
 def _size_of(rows: Iterable[TrashRow]) -> int:
