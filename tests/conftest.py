@@ -83,7 +83,7 @@ async def devices(tmp_path: Path, request: pytest.FixtureRequest) -> AsyncIterat
 @pytest.fixture
 def large_shares(monkeypatch: pytest.MonkeyPatch) -> None:
     """Take no snapshots after a publish, as if the disk had no space, so that overwriting a file loses its content."""
-    monkeypatch.setattr("peer.storage.history.History.lacking", lambda history, rows: iter(()))
+    monkeypatch.setattr("peer.storage.history.History.lacking", lambda *_: iter(()))
 
 
 @pytest.fixture

@@ -149,7 +149,7 @@ class Engine:
         )
         self.trash = Trash(self.store, lambda rows: soon(self._trash_deleted, rows))
         agent, store, trash = self.agent, self.store, self.trash
-        kept = partial(versions_to_keep, store, agent.records_owner, agent.user)
+        kept = partial(versions_to_keep, store, agent.user)
         self.history = History(store, trash, settings.history_bytes, kept)
         self.space = DiskSpace(store, trash, self.history)
         # Components hear of changes in a group view in the order of their creation. Offers must come first, so that

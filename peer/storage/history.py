@@ -132,17 +132,15 @@ class History:
         budget_bytes = self.configured_bytes or total_bytes
         return Limits(fitting_bytes, budget_bytes, budget_bytes // 2)
 
-    def lacking(self, rows: Iterable[TrashRow]) -> Iterator[TrashRow]:
-        """Yield those of one share's new snapshots that the store does not have, once for each content."""
+    def lacking(self, group: GroupKey, share_id: int, files: Iterable[FileEntry]) -> Iterator[FileEntry]:
+        """Yield the files of a share that have content but no snapshot, once for each content."""
         seen: set[bytes] = set()
-        for batch in batched(rows, BATCH_FILES):
-            seen |= self._index.with_snapshots(
-                batch[0].group, batch[0].share_id, (row.content for row in batch)
-            )
-            for row in batch:
-                if row.content not in seen:
-                    seen.add(row.content)
-                    yield row
+        for batch in batched((file for file in files if file.size_bytes), BATCH_FILES):
+            stored = self._index.with_snapshots(group, share_id, (file.file_hash for file in batch))
+            for file in batch:
+                if file.file_hash not in stored and file.file_hash not in seen:
+                    seen.add(file.file_hash)
+                    yield file
 
     def capture(
         self,
@@ -189,11 +187,14 @@ class History:
             if places is None:
                 # A snapshot must not bring back content that was withdrawn while it was copied.
                 withdrawn = self._store.withdrawn_from(group, share_id)
-                unlisted = self._unlisted(rows[0], {row.content for row in taken})
+                contents = {row.content for row in taken}
+                skipped = self._unlisted(rows[0], contents) | self._index.with_snapshots(
+                    group, share_id, contents
+                )
                 taken = [
                     row
-                    for row in self.lacking(taken)
-                    if row.content not in unlisted and not withdrawn.blocks(row.content, row.size_bytes)
+                    for row in taken
+                    if row.content not in skipped and not withdrawn.blocks(row.content, row.size_bytes)
                 ]
             self._index.put_trash(taken)
         return unreadable

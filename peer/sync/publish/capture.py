@@ -16,9 +16,11 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
+from msgspec.structs import replace
+
 from cluster.api import types as t
 from peer.home.records import GroupKey, WorkingCopy
-from peer.manifest import Manifest
+from peer.manifest import FileEntry, Manifest
 from peer.sharing.offer_table import OfferState, load_offered
 from peer.storage.eviction import ENTRIES_MAX
 from peer.storage.history import BATCH_FILES, History, Missed, VersionToKeep
@@ -48,10 +50,12 @@ _AUTHOR: Final = Author("", "capture")
 _REMEDY: Final = "Free some disk space, raise `history_size`, or add a replica."
 
 
-def versions_to_keep(store: Store, owner: str, user: str) -> list[VersionToKeep]:
+def versions_to_keep(store: Store, user: str) -> list[VersionToKeep]:
     """Return the offered versions that are pinned for a tag, or that `user` shared by hand, newest first. Blocks."""
     found = []
-    for offer in load_offered(store.database, owner):
+    # All users of a home share its history store.
+    owners = store.database.read("SELECT DISTINCT user FROM held", ())
+    for offer in (offer for (owner,) in owners for offer in load_offered(store.database, owner)):
         by_hand = [one.version_id for one in offer.versions if one.shared_by == user and not one.is_automatic]
         if offer.is_pinned or (by_hand and offer.state is not OfferState.REMOVED):
             version = VersionToKeep(offer.group, offer.share_id, offer.manifest_id, offer.is_pinned)
@@ -97,18 +101,17 @@ class Capturer:
                 row.content: [ContentLocation(copy.id, path, FileStatus.CHANGED, None, row.is_dereferenced)]
                 for path, row in files.items()
             }
-            missed = self._history.capture(list(self._snapshots(copy, files.items(), 0)), places=places)
+            missed = self._history.capture(
+                self._snapshots(copy, 0, _as_entries(files.items())), places=places
+            )
             lost = {row.content for row in (*missed.no_room, *missed.unreadable)}
             return {path for path, row in files.items() if row.content not in lost}
 
         # Without a share id, no withdrawal could find the snapshots.
         return await asyncio.to_thread(capture) if copy.share_id and rows else set()
 
-    def _snapshots(
-        self, copy: WorkingCopy, files: Iterable[tuple[str, Row]], version: int
-    ) -> Iterator[TrashRow]:
-        origin = Origin(copy.group, copy.share_id, copy.name, self._store.home.folder, version)
-        return (as_snapshot(origin.entry(path, row.signature), row.content) for path, row in files)
+    def _snapshots(self, of: WorkingCopy, version: int, files: Iterable[FileEntry]) -> list[TrashRow]:
+        return _snapshots(Origin(of.group, of.share_id, of.name, self._store.home.folder, version), files)
 
     # --- For a command ---
 
@@ -127,19 +130,16 @@ class Capturer:
 
         def capture(on_read: OnRead) -> Missed:
             blocked = self._store.withdrawn_from(group, version.share_id).blocked_hashes(manifest)
-            rows = (
-                as_snapshot(
-                    origin.entry(
-                        f"{top}/{file.path}".rstrip("/"), Signature(file.size_bytes, file.mtime_ns, 0)
-                    ),
-                    file.file_hash,
-                )
+            wanted = (
+                file
                 for file in manifest.files
-                if file.size_bytes
-                and file.file_hash not in blocked
-                and (only is None or file.file_hash in only)
+                if file.file_hash not in blocked and (only is None or file.file_hash in only)
             )
-            return self._capture(list(self._history.lacking(rows)), count, on_read, COMMAND_PAUSE_SECONDS_MAX)
+            lacking = self._history.lacking(group, version.share_id, wanted)
+            rows = _snapshots(
+                origin, (replace(file, path=f"{top}/{file.path}".rstrip("/")) for file in lacking)
+            )
+            return self._capture(rows, count, on_read, COMMAND_PAUSE_SECONDS_MAX)
 
         work = self._run_counted(capture, count, author=None)
         describe = partial(count.progress, group.name, version.name, message="copying into the history")
@@ -243,21 +243,36 @@ class Capturer:
             return 0
         index, lacking_bytes = self._store.index, 0
 
-        def lacking() -> Iterator[TrashRow]:
+        def lacking() -> Iterator[FileEntry]:
             nonlocal lacking_bytes
-            files = index.published_files(copy) if paths is None else index.rows_at(copy, paths)
-            for row in self._history.lacking(self._snapshots(copy, _with_content(files), base.version)):
+            found = index.published_files(copy) if paths is None else index.rows_at(copy, paths)
+            for file in self._history.lacking(copy.group, copy.share_id, _as_entries(found)):
                 on_read(0)
-                lacking_bytes += row.size_bytes
-                yield row
+                lacking_bytes += file.size_bytes
+                yield file
 
-        if base.is_automatic:
-            rows = heapq.nsmallest(FILES_MAX, lacking(), key=lambda row: row.size_bytes)
-        else:
-            rows = list(lacking())
-        return (
-            lacking_bytes - _size_of(rows) + _size_of(self._capture(rows, count, on_read, math.inf).no_room)
+        files = lacking()
+        chosen = (
+            heapq.nsmallest(FILES_MAX, files, key=lambda file: file.size_bytes)
+            if base.is_automatic
+            else files
         )
+        rows = self._snapshots(copy, base.version, chosen)
+        missed = self._capture(rows, count, on_read, math.inf)
+        return lacking_bytes - _size_of(rows) + _size_of(missed.no_room)
+
+
+def _snapshots(origin: Origin, files: Iterable[FileEntry]) -> list[TrashRow]:
+    """Return new entries for files whose paths start with the working copy's name."""
+    return [
+        as_snapshot(origin.entry(file.path, Signature(file.size_bytes, file.mtime_ns, 0)), file.file_hash)
+        for file in files
+    ]
+
+
+def _as_entries(rows: Iterable[tuple[str, Row]]) -> Iterator[FileEntry]:
+    for path, row in _with_content(rows):
+        yield FileEntry(path, row.signature.size_bytes, row.content, mtime_ns=row.signature.mtime_ns)
 
 
 def _size_of(rows: Iterable[TrashRow]) -> int:

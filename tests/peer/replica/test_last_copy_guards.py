@@ -11,7 +11,13 @@ from msgspec.structs import replace
 from cluster.api import types as t
 from cluster.client.client import TrackerClient
 from peer.replica.directory import SHARES
-from peer.replica.rules import EvictionStep, LocalShareState, StoredVersion, next_replica_action
+from peer.replica.rules import (
+    EvictionStep,
+    LocalShareState,
+    StoredVersion,
+    StoreVersions,
+    next_replica_action,
+)
 from peer.version_fates import is_orphaned
 from testkit.files import write
 from testkit.peers.replicas import DAY_MS, DAY_SECONDS, Crew, stored_contents
@@ -51,6 +57,16 @@ def test_a_replica_releases_only_what_others_hold(
     released = LocalShareState(exists=True, whole={"m2"}, is_released=True)
     decision = next_replica_action(replace(over_replicated, **assignment), replace(released, **held))
     assert (decision if isinstance(decision, EvictionStep) else None) is expected
+
+
+def test_a_replica_fetches_tagged_versions_before_other_earlier_ones() -> None:
+    versions = [version(1), version(2), version(3), replace(version(4), tags={"v1": 1})]
+    assignment = t.AssignmentView(
+        name="f", versions=versions, first=None, under_replicated=1, over_replicated=False, covered=[]
+    )
+    decision = next_replica_action(assignment, LocalShareState())
+    assert isinstance(decision, StoreVersions)
+    assert [missing.version for missing in decision.missing] == [4, 1, 3, 2]
 
 
 @pytest.mark.parametrize("change", [{"is_orphaned": True}, {"era": 1}, {"revision": 11}, {"number": 3}])

@@ -193,11 +193,12 @@ async def test_a_version_that_is_shared_by_hand_outlasts_automatic_saves(
     ana = await disk.add(devices, "ana", history_bytes=history_bytes)
     await add_folder(ana, model := write(tmp_path / "model", weights=blob(0)))
     await save(ana, model, weights=blob(1))
-    await ana.share(write(model, weights=blob(2)), replace=True, message="Submitted")
+    await save(ana, model, weights=blob(2))
+    submitted = await ana.share(model, replace=True, message="Submitted")
     for seed in range(3, 8):
         await save(ana, model, weights=blob(seed))
     assert 2 not in await kept(ana)
-    assert await fetch(ana, "3", tmp_path) == {"weights": blob(2)}
+    assert await fetch(ana, str(submitted.version), tmp_path) == {"weights": blob(2)}
 
 
 async def test_another_share_does_not_keep_the_snapshot_of_a_withdrawn_version(
@@ -227,7 +228,7 @@ async def test_another_share_does_not_keep_the_snapshot_of_a_withdrawn_version(
 async def test_a_restart_continues_the_copying(devices: Devices, tmp_path: Path, is_synced: bool) -> None:
     ana, model = await devices.add("ana"), write(tmp_path / "model", weights=blob(1))
     with pytest.MonkeyPatch.context() as crash:
-        crash.setattr(History, "lacking", lambda history, rows: iter(()))
+        crash.setattr(History, "lacking", lambda *_: iter(()))
         await (add_folder(ana, model) if is_synced else ana.share(model))
         assert await kept(ana) == []
         await ana.stop()
