@@ -65,8 +65,8 @@ from peer.swarm.rendezvous import Circuit
 from peer.swarm.response_budget import ResponseBudget
 from peer.swarm.swarm import Swarm, Swarms
 from peer.sync.engine import SyncEngine
-from peer.sync.receive.unsettled import UnsettledContent
 from peer.sync.publish.capture import versions_to_keep
+from peer.sync.receive.unsettled import UnsettledContent
 from peer.tracker.agent import TrackerAgent
 from peer.tracker.local_addresses import LocalAddresses
 from peer.tracker.reachability import describe_reachability

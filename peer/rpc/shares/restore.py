@@ -65,7 +65,12 @@ async def restore(
     deleted_in: str,
 ) -> t.FileView | r.RestoredFile:
     group, typed_name, path = parse_path_in_group(shared)
-    name, number = await resolve_reference(host, group, typed_name)
+    try:
+        name, number = await resolve_reference(host, group, typed_name)
+    except NotFoundError:  # `logo@2x.png` may be a deleted share, rather than a tag of `logo`.
+        if not (orphaned or any(share.name == typed_name for share in await list_deleted(host, group))):
+            raise
+        name, number = typed_name, None
     if previous and number is not None:
         raise usage_error("Specify either NAME@N or --previous. Nothing was restored.")
     is_plain = number is None and not (previous or orphaned or file_id is not None)

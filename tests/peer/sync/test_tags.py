@@ -39,6 +39,8 @@ async def test_a_tag_or_a_hash_works_wherever_a_number_does(devices: Devices, tm
     await fails("denied", ben.tag("boats/model", "mine"))
     await fails("conflict", ben.share(tmp_path / "icons/model@2x.png", name="model@v2.0"))
 
+    await ana.rm("boats/model@2x.png")
+    assert (await ana.restore("boats/model@2x.png")).name == "model@2x.png"
     await fails("tag-exists", ana.tag("boats/model", "v1.0"))
     await fails("usage", ana.rm("boats/model@v1.0"))
     assert (await ana.restore("boats/model@v1.0")).source_version == 1

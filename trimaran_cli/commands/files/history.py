@@ -39,7 +39,8 @@ def log(
 ) -> None:
     """List the versions of a share or of one file, oldest first.
 
-    AVAILABLE says whether a version can be restored now. With "maybe", online devices have parts of it.
+    AVAILABLE says whether a version can be restored now. With "maybe", online devices have parts of it. With "no",
+    an offline device may have it. With "gone", no device has it.
 
     A tagged version is never pruned. One that was shared by hand stays for at least 30 days after it was replaced. In a
     synced folder, so do each file's last three earlier states, and its state before a deletion. Other saves are pruned
