@@ -258,7 +258,7 @@ class VersionCache:
         name, _, tag = typed.rpartition("@")
         found = self._of_share(group, name) if name else []
         if tagged := [version for version in found if tag_mark(tag) in self.marks(version)]:
-            return tagged
+            return [version for version in tagged if NO_FALLBACK not in self.marks(version)]
         return [version for version in self._of_share(group, typed) if NO_FALLBACK not in self.marks(version)]
 
     def _of_share(

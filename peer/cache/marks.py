@@ -28,7 +28,7 @@ _RESTRICTIONS: Final = frozenset({REVOKED, NO_FALLBACK})
 
 class _Verdict(NamedTuple):
     marks: Set[str]
-    is_listed: bool = False  # Only a version that the trackers list can lose a restriction.
+    is_listed: bool = False  # A restriction ends only if the trackers list the version.
 
 
 @dataclass(eq=False)

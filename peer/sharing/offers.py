@@ -218,6 +218,12 @@ class Offers:
         if has_all_files:
             self._measure_later(group, [share_id])
 
+    def listed(self) -> list[OfferedManifest]:
+        """Return the rows of the versions that the trackers list. Callers must not change them."""
+        return [
+            offer for rows in self._by_swarm.values() for offer in rows if offer.state is OfferState.LISTED
+        ]
+
     def pinned(self) -> list[OfferedManifest]:
         """Return the rows that `set_pinned` has pinned. Callers must not change them."""
         return [offer for rows in self._by_swarm.values() for offer in rows if offer.is_pinned]

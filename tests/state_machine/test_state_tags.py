@@ -75,6 +75,20 @@ def test_an_editor_changes_only_own_tags_and_has_a_quota(world: World) -> None:
     assert world.no(tag("more", 1)).error is Error.TOO_MANY_TAGS
 
 
+def test_withdrawing_a_version_frees_no_tag_of_another_member(world: World) -> None:
+    world.ok(c.SetFileEditors("g", "f", "all", "mem", 9))
+    for _ in range(2):
+        world.ok(version("two"))
+    world.ok(tag("stable", 4))
+    world.ok(c.RemoveVersion("g", "f", 4, "two", 9, 99))
+    assert head(world).tags == {}
+    assert queries.group_log(world.state, "g")[-2].action == "delete_tag"
+    assert world.no(tag("stable", 5, user="two")).error is Error.CANNOT_CHANGE_TAG
+    assert world.no(version("two", name="f@future")).error is Error.NAME_IS_REFERENCE
+    world.ok(c.RenameFile("g", "f", "h", "mem", 9))
+    world.ok(c.SetTag("g", "h", "stable", 3, 0, "mem", 9))
+
+
 def test_tagged_versions_are_never_pruned_and_never_fill_the_history(world: World) -> None:
     tagged = []
     for index in range(limits.HISTORY_PER_FILE_AND_MEMBER_MAX + 10):

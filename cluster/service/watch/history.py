@@ -46,6 +46,8 @@ class WatchHistory:
         for event in change.events:  # The size is an estimate, because measuring it would be too slow.
             size += _EVENT_BYTES + 2 * len(event.path) + _FIELD_BYTES * len(event.value or ())
             size += _FIELD_BYTES * len(event.former_members)
+            file = event.value.get("file", event.value) if isinstance(event.value, dict) else {}
+            size += 2 * _FIELD_BYTES * len(file.get("tags", ()))
             if event.type in _USER_REVOCATIONS:
                 self._user_revocations.pop(event.path, None)
                 self._user_revocations[event.path] = change.revision, event

@@ -13,11 +13,12 @@ from cluster.api import types as t
 from cluster.client.errors import Unavailable
 from peer.rpc.host import Host, handles
 from state_machine import limits
+from state_machine.cluster_version import CLUSTER_VERSION_1_3
 from state_machine.schema.names import is_sha256, is_tag
 from trimaran import reports as r
 from trimaran.client import Client
-from trimaran.errors import NotFoundError, UnavailableError, usage_error
-from trimaran.formatting import format_names, format_time
+from trimaran.errors import ConflictError, NotFoundError, UnavailableError, usage_error
+from trimaran.formatting import format_names, format_time, format_user
 from trimaran.hints import command_line
 from trimaran.structs import convert_struct
 from trimaran.values import parse_path_in_group, split_version
@@ -48,16 +49,29 @@ async def resolve_reference(host: Host, group: str, typed: str) -> Reference:
         raise NotFoundError(
             f"{group}/{name} has no version with the hash {suffix}.", code="not-found", hint=hint
         )
-    if await _find_head(host, group, typed) is not None:
-        return Reference(typed, None)
-    raise unknown_tag(head, suffix)
+    if (named := await _find_head(host, group, typed)) is None:
+        raise unknown_tag(head, suffix)
+    if head.tags and named.owner != head.owner:  # It may have been shared first, to pose as a tag.
+        raise ConflictError(
+            f"{group}/{typed} is no tag of {name}, but a separate share of {format_user(named.owner)}.",
+            code="conflict",
+            hint=f"If you mean that share, write {group}/{typed}@{named.version}. Its owner or an admin can rename it.",
+        )
+    return Reference(typed, None)
 
 
-def check_tag_syntax(tag: str) -> None:
+async def check_tag(host: Host, tag: str) -> None:
+    """Raise `TrimaranError` unless a tag is valid, and the trackers support tags."""
     if not is_tag(tag):
         raise usage_error(
             f"“{tag[:100]}” cannot be a tag.",
             f"Use up to {limits.TAG_CHARS_MAX} ASCII letters, digits and ._+-, as in v1.0. A number alone would be a version.",
+        )
+    if (await host.read(t.Status())).cluster_version < CLUSTER_VERSION_1_3:
+        raise ConflictError(
+            "Tags need release 1.3 on all trackers. Nothing was changed.",
+            code="unsupported",
+            hint=f"Upgrade them, and let each connect once. To list them: {command_line('cluster status')}",
         )
 
 

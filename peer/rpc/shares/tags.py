@@ -8,7 +8,7 @@ from cluster.api import types as t
 from peer.rpc.admin import groups
 from peer.rpc.host import Host, Seconds, handles
 from peer.rpc.shares import replica_wait
-from peer.rpc.shares.references import check_tag_syntax, resolve_reference, tags_of, unknown_tag
+from peer.rpc.shares.references import check_tag, resolve_reference, tags_of, unknown_tag
 from peer.sharing.file_rights import FilePermissions
 from state_machine import commands as c
 from state_machine.schema.names import is_key_user
@@ -25,7 +25,7 @@ from trimaran.values import parse_shared_name
 async def set_tag(
     host: Host, shared: str, tag: str, move: bool, timeout_seconds: Seconds | None, on_progress: r.OnProgress
 ) -> r.TagResult:
-    check_tag_syntax(tag)
+    await check_tag(host, tag)
     group, typed = parse_shared_name(shared)
     name, number = await resolve_reference(host, group, typed)
     engine, head = await host.engine(), (await host.read(t.ShowFile(group, name))).file
@@ -47,7 +47,7 @@ async def set_tag(
 
 @handles(Client.untag)
 async def delete_tag(host: Host, shared: str, tag: str) -> r.TagResult:
-    check_tag_syntax(tag)
+    await check_tag(host, tag)
     group, typed = parse_shared_name(shared)
     name, number = await resolve_reference(host, group, typed)
     head = (await host.read(t.ShowFile(group, name))).file
@@ -85,7 +85,7 @@ async def check_new_tag(host: Host, group: str | None, name: str, tag: str) -> C
 
     If the current version has the tag, returns the error to raise unless the next one has the same content.
     """
-    check_tag_syntax(tag)
+    await check_tag(host, tag)
     if group is None:
         return None
     try:

@@ -28,7 +28,7 @@ from peer.sharing.file_rights import FilePermissions
 from peer.storage.withdrawn import digests_of
 from state_machine import commands as c
 from state_machine.limits import DIGESTS_PER_WITHDRAWAL_MAX
-from state_machine.schema.names import is_tag
+from state_machine.schema.names import is_sha256, is_tag
 from trimaran import reports as r
 from trimaran.client import Client
 from trimaran.errors import DeniedError, NotFoundError, TrimaranError, usage_error
@@ -62,6 +62,17 @@ async def remove(host: Host, shared: str) -> t.Done | r.Withdrawal:
             f"To delete the tag, run `{command_line('tag', f'{group}/{name}', tag, delete=True)}`. "
             f"To withdraw its version: {command_line('rm', f'{group}/{name}@{number}')}",
         )
+    if number is not None and is_sha256(manifest_id := typed_name.removeprefix(f"{name}@")):
+        same = [
+            listed.version
+            for listed in await read_history(host, group, name)
+            if listed.manifest_id == manifest_id
+        ]
+        if len(same) > 1:
+            raise usage_error(
+                f"That is the hash of {_versions(same)}. Nothing was changed.",
+                f"Withdraw each by its number: {command_line('rm', f'{group}/{name}@{same[0]}')}",
+            )
     if path:
         _reject_version(number)
         return await remove_paths(host, group, name, [path], keeps_parents=False)
@@ -166,6 +177,9 @@ async def _withdraw_version(host: Host, group: str, name: str, number: int) -> r
         return exclusive, _describe_kept_files(head, kept, others)
 
     exclusive, warnings = await asyncio.to_thread(compare)
+    warnings += _describe_tags(
+        head, [number], "Deleted its tags: {}. Mirrors that follow one keep their files"
+    )
     unread = [other for other in history.unread if other != number]
     if manifest is None:
         warnings.append("No reachable device has its list of files, so a copy of them may be shared again.")
@@ -187,6 +201,24 @@ async def _withdraw_version(host: Host, group: str, name: str, number: int) -> r
     )
 
 
+def _versions_with(files: list[FileEntry], manifests: dict[int, Manifest]) -> list[int]:
+    """Return the numbers of the versions that have the content of any of these files. Blocks."""
+    fingerprints = {hash(file.file_hash) for file in files}
+    return [
+        number
+        for number, manifest in manifests.items()
+        if any(not fingerprints.isdisjoint(page.fingerprints) for page in manifest.pages)
+    ]
+
+
+def _describe_tags(head: t.FileView, numbers: list[int], effect: str) -> list[str]:
+    """Warn if some versions have tags, whose names replace the braces in `effect`."""
+    if not (tags := [tag for tag, number in head.tags.items() if number in numbers]):
+        return []
+    command = command_line("tag", f"{share_label(head)}@N", tags[0], move=True)
+    return [f"{effect.format(format_names(tags))} until it names another version: {command}"]
+
+
 def _describe_kept_files(
     head: t.FileView, kept: list[FileEntry], manifests: dict[int, Manifest]
 ) -> list[str]:
@@ -195,12 +227,7 @@ def _describe_kept_files(
         return []
     # The file that was written last is the likeliest reason for the withdrawal.
     paths = [file.path or head.name for file in sorted(kept, key=lambda file: -file.stamp)]
-    fingerprints = {hash(file.file_hash) for file in kept}
-    numbers = [
-        number
-        for number, manifest in manifests.items()
-        if any(not fingerprints.isdisjoint(page.fingerprints) for page in manifest.pages)
-    ]
+    numbers = _versions_with(kept, manifests)
     command = command_line("rm", f"{share_label(head)}/{paths[0]}", purge=True)
     remedy = f"To withdraw a file from all versions: {command}"
     if head.kind == "file":
@@ -260,7 +287,8 @@ async def _purge_paths(
             if is_present:
                 error.message += " The path was deleted from the current version."
             raise
-    warnings = []
+    affected = await asyncio.to_thread(_versions_with, states, history.manifests)
+    warnings = _describe_tags(head, affected, "Tagged versions had it: {}. `cached_path` rejects such a tag")
     if kept_paths:
         command = command_line("rm", f"{group}/{name}/{kept_paths[0]}", purge=True)
         warnings.append(

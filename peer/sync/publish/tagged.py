@@ -1,7 +1,7 @@
-"""Keeps the content of the versions that were tagged on this device, until a replica has it.
+"""Keeps the content of the versions that were tagged on this device, while no replica has it.
 
 Such a version is *pinned*: its offer outlasts the share's working copies, and the history store never evicts its
-snapshots. Only a command on this device pins a version, so the tags of other members cannot fill its disk. A withdrawal
+snapshots. Only the user's own tags pin a version, so the tags of other members cannot fill its disk. A withdrawal
 removes the offer, and with it the pin.
 """
 
@@ -23,7 +23,7 @@ from peer.errors import translated_errors
 from peer.home.records import GroupKey
 from peer.manifest import Manifest
 from peer.paths import temporary_name
-from peer.sharing.offer_table import OfferedManifest, OfferState
+from peer.sharing.offer_table import OfferedManifest
 from peer.sharing.offers import Offers
 from peer.storage.history import Missed
 from peer.storage.store import Store
@@ -32,7 +32,7 @@ from peer.sync.publish.progress import with_progress
 from peer.sync.state.copies import WorkingCopies
 from peer.tracker.agent import TrackerAgent
 from state_machine.schema.names import is_key_user
-from trimaran.errors import NoSpaceError, UnfinishedError
+from trimaran.errors import NoSpaceError, TrimaranError, UnfinishedError
 from trimaran.formatting import add_replica_command, format_size
 from trimaran.reports import OnProgress
 from trimaran.system.entries import remove_tree
@@ -103,6 +103,8 @@ class TaggedVersions:
             if missed.unreadable or not self._offers.lists_version(group, *_ids(version)):
                 raise UnfinishedError("a file has changed, or it was withdrawn", code="missing-pieces")
         except UnfinishedError as error:
+            if error.code == "content-gone":
+                raise
             raise UnfinishedError(
                 f"{_label(version)} was not tagged, because this device cannot get all of its content: {error.message.rstrip('.')}.",
                 code=error.code,
@@ -165,19 +167,29 @@ class TaggedVersions:
         return (await self._agent.client.send(request)).versions
 
     async def run(self) -> None:
-        """End the pins of the versions that have no tag, or that a replica has, until cancelled."""
+        """Keep the pins in step with the tags and the replicas, until cancelled."""
         while True:
             await asyncio.sleep(self._agent.timings.rescan_seconds)
             shares: dict[tuple[GroupKey, int], list[OfferedManifest]] = {}
-            for offer in self._offers.pinned():
-                if offer.state is OfferState.LISTED and self._agent.views.get(offer.group).is_loaded:
+            for offer in self._offers.listed():
+                view = self._agent.views.get(offer.group)
+                if view.is_loaded and (
+                    offer.is_pinned or self._may_resume(offer, view.shares.get(offer.share_id))
+                ):
                     shares.setdefault((offer.group, offer.share_id), []).append(offer)
             for offers in shares.values():
-                with suppress(TrackerError, OSError):
+                with suppress(TrackerError, TrimaranError, OSError):
                     await self._check(offers)
 
+    def _may_resume(self, offer: OfferedManifest, head: t.FileView | None) -> bool:
+        """Whether this device has all of a version that its user has tagged, and so can take over from a replica."""
+        if head is None or not offer.is_whole or is_key_user(self._agent.user):
+            return False
+        own = {head.tags[tag] for tag, user in head.tagged_by.items() if user == self._agent.user}
+        return any(version.version in own for version in offer.versions)
+
     async def _check(self, offers: list[OfferedManifest]) -> None:
-        """End the pins of one share that are no longer needed. Raises `TrackerError` and `OSError`."""
+        """End or resume the pins of one share. Raises `TrackerError`, `TrimaranError` and `OSError`."""
         asked_at = time.monotonic()
         listed = await self._agent.fail_fast(self._listed_versions(offers[0].newest))
         tagged = set(listed[-1].tags.values())
@@ -187,7 +199,12 @@ class TaggedVersions:
             # If the trackers do not list the version, the offer's state is about to change.
             if not same or key in self._users or self._held_until.get(key, 0) >= asked_at:
                 continue
-            if any(map(_is_replicated, same)):
+            is_replicated = any(map(_is_replicated, same))
+            if not offer.is_pinned:
+                if not is_replicated and self._may_resume(offer, listed[-1]):
+                    log.info("%s is kept for a tag, because no replica has it", _label(offer.newest))
+                    await self._hold(offer.group, offer.newest, lambda _: None)
+            elif is_replicated:
                 await self._unpin(offer, "a replica has it")
             elif not any(version.version in tagged for version in same):
                 await self._unpin(offer, "it has no tag")

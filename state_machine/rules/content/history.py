@@ -64,7 +64,7 @@ def renumbered(versions: Iterable[File], numbers: Mapping[int, int], revision: i
             version,
             number=numbers[version.number],
             renamed_revision=revision,
-            tags=tuple(replace(tag, number=numbers[tag.number]) for tag in version.tags),
+            tags=tuple(replace(tag, number=numbers.get(tag.number, 0)) for tag in version.tags),
         )
         for version in versions
     ]
@@ -108,6 +108,12 @@ def _plan_eviction(
     author, prunable_numbers = new.shared_by, {version.number for version in prunable}
     protected = [version for version in listed if version.number not in prunable_numbers]
     own = [version for version in protected if version.shared_by == author]
+    listed_numbers = {version.number for version in listed}
+    own_tagged = [
+        version
+        for version in state.history(group, name)
+        if version.shared_by == author and version.number not in listed_numbers
+    ]
     has_key_limits = _has_key_limits(state, author)
     if has_key_limits:
         file_max, author_max = limits.KEY_HISTORY_PER_FILE_MAX, limits.HISTORY_PER_FILE_AND_KEY_MAX
@@ -146,7 +152,7 @@ def _plan_eviction(
         and version.shared_by in expired_authors
     ]
     if expired:
-        _check_key_eviction_rate(state, own, new)
+        _check_key_eviction_rate(state, [*own, *own_tagged], new)
         return min(expired, key=lambda version: (not version.is_automatic, version.number))
     # Skipping versions protects them, which can put a member over the limit. The excess must not block a publish.
     counts = Counter(version.shared_by for version in protected)
@@ -154,7 +160,7 @@ def _plan_eviction(
         version for version in protected[:-1] if new.is_automatic or counts[version.shared_by] > author_max
     ]
     if evicted := _automatic_version_to_evict(candidates, author, automatic_authors):
-        _check_key_eviction_rate(state, own, new)
+        _check_key_eviction_rate(state, [*own, *own_tagged], new)
         return evicted
     removable = [version for version in protected[:-1] if version.shared_by in expired_authors]
     raise RuleError(

@@ -1,6 +1,6 @@
 """The rule that sets a tag, and the check that keeps NAME@TAG and NAME@HASH from naming another file.
 
-A file's name may contain "@", as in `logo@2x.png`, and a client looks such a name up before it looks for a tag.
+A file's name may contain "@", as in `logo@2x.png`, and clients rely on NAME@TAG having only one meaning.
 """
 
 from __future__ import annotations
@@ -112,7 +112,7 @@ def _reject_file_named_like(state: State, group: str, name: str, tag: str) -> No
 def check_name_is_free(state: State, group: str, name: str, file: File, user: str, member: Member) -> None:
     """Raise `RuleError` if a file cannot get a name, because that would change what a tag or a hash refers to.
 
-    A tag that does not exist yet is reserved for those who could create it.
+    A tag that does not exist yet is reserved for the other file's owner, admins and access keys.
     """
     if state.cluster_version < CLUSTER_VERSION_1_3:
         return
@@ -123,7 +123,7 @@ def check_name_is_free(state: State, group: str, name: str, file: File, user: st
     is_reserved = (
         other is not None
         and is_tag(suffix)
-        and (other.tag(suffix) is not None or not files.may_replace(state, group, other, user, member))
+        and (other.tag(suffix) is not None or not files.is_maintainer(other, user, member))
     )
     if is_reserved or (other_name and is_sha256(suffix)):
         raise RuleError(Error.NAME_IS_REFERENCE, reference=name, name=other_name)

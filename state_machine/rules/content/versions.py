@@ -248,6 +248,19 @@ def remove_as_member(state: State, command: RemoveVersion | WithdrawContent, dra
             may_replace=files.may_replace(state, group, current, command.actor, actor),
         )
     files.reserve_revocations(state, group, command.actor, actor, 1)
+    for tag in current.tags:
+        if tag.number == version.number:
+            log_action(
+                state,
+                draft,
+                group,
+                command.at_ms,
+                command.actor,
+                "delete_tag",
+                name=name,
+                tag=tag.name,
+                version=tag.number,
+            )
     unlist(
         state, draft, group, name, version, "" if actor.is_admin else command.actor, command.token_expiry_ms
     )
@@ -263,7 +276,12 @@ def unlist(
     """Remove an earlier version from the history with its tags, and revoke the tokens for it."""
     unlisted = history.remove_from_history(state, group, name, [version])
     current = state.files.rows(group)[name]
-    other_tags = tuple(tag for tag in current.tags if tag.number != version.number)
+    # An editor who may not change a tag must not free its name by withdrawing its version.
+    other_tags = tuple(
+        replace(tag, number=0) if tag.number == version.number else tag
+        for tag in current.tags
+        if tag.number != version.number or charged_to not in ("", tag.set_by, current.owner)
+    )
     current = replace(current, withdrawn_revision=draft.revision, tags=other_tags)
     value = {
         "file": files.put_current_version(state, group, name, current),

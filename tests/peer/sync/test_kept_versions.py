@@ -337,6 +337,8 @@ async def test_a_replica_relieves_the_device_that_has_tagged_a_version(
     laptop = await devices.sign_in("ana", machine="laptop", home=tmp_path / "laptop-home")
     await laptop.tag("boats/model", "stable")
     assert await kept(laptop) == []
+    await nas.call(lambda client: client.replicas.remove("boats"))
+    await until(ana.internals.engine.offers.pinned)
 
 
 async def test_a_withdrawal_removes_the_content_of_a_tagged_version(devices: Devices, tmp_path: Path) -> None:
@@ -353,7 +355,7 @@ async def test_a_withdrawal_removes_the_content_of_a_tagged_version(devices: Dev
     await eventually(stored, lambda chunks: chunks == [b"corrected"])
 
 
-@pytest.mark.parametrize("code", ["no-space", "no-peers"])
+@pytest.mark.parametrize("code", ["no-space", "content-gone"])
 async def test_a_version_that_cannot_be_kept_gets_no_tag(
     devices: Devices, disk: Disk, tmp_path: Path, code: str
 ) -> None:

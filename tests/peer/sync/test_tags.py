@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from state_machine.cluster_version import CLUSTER_VERSION_MAX
 from state_machine.schema.names import ANY_KEY
 from testkit.files import arrives, read, write
 from testkit.peers.devices import Device, Devices, fails
@@ -45,8 +46,29 @@ async def test_a_tag_or_a_hash_works_wherever_a_number_does(devices: Devices, tm
     await fails("usage", ana.rm("boats/model@v1.0"))
     assert (await ana.restore("boats/model@v1.0")).source_version == 1
     assert (await ana.tag("boats/model@2", "v1.0", move=True)).previous_version == 1
-    await ana.rm("boats/model@2")
+    await fails("usage", ana.rm(f"boats/model@{first.manifest_id}"))  # Versions 1 and 3 have this hash.
+    assert "Tagged versions had it: v1.0" in (await ana.purge("boats/model/weights")).warnings[0]
+    assert "Deleted its tags: v1.0" in (await ana.rm("boats/model@2")).warnings[-1]
     await fails("no-such-tag", ana.untag("boats/model", "v1.0"))
+
+
+async def test_a_share_that_came_first_cannot_pose_as_a_tag(devices: Devices, tmp_path: Path) -> None:
+    ana, ben = await devices.add("ana"), await devices.add("ben")
+    await ben.share(write(tmp_path / "model@stable", weights="decoy"))
+    await ana.share(write(tmp_path / "model", weights="real"), tag="v1")
+    await fails("conflict", ana.tag("boats/model", "stable"))
+    assert "share of ben" in (await fails("conflict", ana.resolve("boats/model@stable"))).message
+    assert (await ana.resolve("boats/model@stable@1")).owner == "ben"
+
+
+async def test_tags_wait_for_the_upgrade_of_all_trackers(
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ana, model = await devices.add("ana"), write(tmp_path / "model", weights="one")
+    monkeypatch.setattr("peer.rpc.shares.references.CLUSTER_VERSION_1_3", CLUSTER_VERSION_MAX + 1)
+    await fails("unsupported", ana.share(model, tag="v1"))
+    await fails("unsupported", ana.sync.add("boats/model", tmp_path / "srv", mode="mirror", tag="stable"))
+    assert await ana.call(lambda client: client.files.shares("boats")) == []
 
 
 async def test_share_publishes_nothing_that_cannot_get_its_tag(devices: Devices, tmp_path: Path) -> None:

@@ -4,6 +4,7 @@ from typing import Annotated
 
 from cyclopts import Parameter, validators
 
+from state_machine.schema.names import is_sha256
 from trimaran.client import Client
 from trimaran.errors import Exit, NotFoundError, usage_error
 from trimaran.formatting import format_names, format_size, format_time
@@ -196,11 +197,12 @@ def rm(
         purge: Also erase it from the replicas now (admins, and for a path the share's owner).
     """
     _, _, path = parse_path_in_group(shared)
-    version = None if path else split_version(parse_shared_name(shared)[1])[1]
+    name = "" if path else parse_shared_name(shared)[1]
+    is_version = split_version(name)[1] is not None or ("@" in name and is_sha256(name.rpartition("@")[2]))
     keeps_current = file_id is not None or orphaned
     if keeps_current and not purge:
         raise usage_error("--file-id and --orphaned need --purge.")
-    if purge and version is not None:
+    if purge and is_version:
         raise usage_error(
             "--purge is for a whole share or a path. A withdrawn version is always erased from the replicas."
         )
