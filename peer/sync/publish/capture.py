@@ -37,10 +37,10 @@ FOREGROUND_BYTES_MAX: Final = (
     64 << 20
 )  # An automatic publish waits for this much, and for one batch of files at most.
 FILES_MAX: Final = ENTRIES_MAX // 2  # An automatic version may take half of the store's entries.
-# While the store has served a transfer within `BUSY_SECONDS`, copying pauses after each step. It goes on at 16 MB/s.
-BUSY_SECONDS: Final = 0.5
+# While the store has served a transfer within `BUSY_SECONDS`, copying pauses after each step. It goes on at 8 MB/s.
+BUSY_SECONDS: Final = 2.0
 PAUSE_SECONDS: Final = 0.25
-STEP_BYTES: Final = 4 << 20
+STEP_BYTES: Final = 2 << 20
 COMMAND_PAUSE_SECONDS_MAX: Final = 10.0  # A command then copies at full speed, because its user is waiting.
 # Files that did not fit are tried again after this many times the duration of the attempt, within these limits.
 RETRY_FACTOR: Final = 1000
@@ -172,12 +172,15 @@ class Capturer:
     ) -> Missed:
         """Take snapshots, and pause for transfers, which compete for the processor and the disk. Blocks."""
         count.size_bytes, unpaused_bytes = _size_of(rows), 0
+        # The receivers of a large version are about to begin.
+        is_large = count.size_bytes + len(rows) * _FILE_COST_BYTES > FOREGROUND_BYTES_MAX
+        expected_at = time.monotonic() if is_large else 0.0
 
         def pause(size_bytes: int) -> None:
             nonlocal unpaused_bytes, pause_seconds_max
             on_read(size_bytes)
             unpaused_bytes += size_bytes + _FILE_COST_BYTES
-            is_busy = time.monotonic() - self._store.last_read_at < BUSY_SECONDS
+            is_busy = time.monotonic() - max(self._store.last_read_at, expected_at) < BUSY_SECONDS
             if is_busy and unpaused_bytes >= STEP_BYTES and pause_seconds_max > 0:
                 unpaused_bytes, pause_seconds_max = 0, pause_seconds_max - PAUSE_SECONDS
                 time.sleep(PAUSE_SECONDS)
