@@ -103,7 +103,8 @@ class TaggedVersions:
             if missed.unreadable or not self._offers.lists_version(group, *_ids(version)):
                 raise UnfinishedError("a file has changed, or it was withdrawn", code="missing-pieces")
         except UnfinishedError as error:
-            if error.code == "content-gone":
+            if error.code == "content-gone":  # Trying again cannot help.
+                error.message = f"{_label(version)} was not tagged. {error.message}"
                 raise
             raise UnfinishedError(
                 f"{_label(version)} was not tagged, because this device cannot get all of its content: {error.message.rstrip('.')}.",
