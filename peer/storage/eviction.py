@@ -40,7 +40,7 @@ class Limits(NamedTuple):
 
 
 @dataclass(eq=False)
-class Selection:
+class EvictionPlan:
     """Chooses the entries that stay. `_parts` returns the disk usage of each part of an entry, by name."""
 
     _parts: Callable[[TrashRow], Mapping[str, int]]

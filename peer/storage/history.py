@@ -16,7 +16,7 @@ These rules keep them safe:
 - No state but the usage outlives an operation, so a file that did not fit is considered afresh the next time.
 - The budget does not depend on the free space. A disk that fills up stops the store's growth, but evicts nothing.
 
-The order of eviction is a separate, pure policy; see `Selection` and docs/design/storage.md.
+The order of eviction is a separate, pure policy; see `EvictionPlan` and docs/design/storage.md.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ from msgspec.structs import replace
 from peer.home.records import GroupKey
 from peer.manifest import FileEntry
 from peer.storage.chunk_store import chunk_name
-from peer.storage.eviction import ENTRIES_MAX, KeptVersion, Limits, Selection, unabsorbable_rows
+from peer.storage.eviction import ENTRIES_MAX, EvictionPlan, KeptVersion, Limits, unabsorbable_rows
 from peer.storage.index import ContentLocation, FileStatus, LocationsByHash, TrashReason, TrashRow, disk_bytes
 from peer.storage.staging import SYNC_EACH_MAX
 from peer.storage.store import LastTree, Store
@@ -102,7 +102,7 @@ class History:
         self._incoming: dict[
             int, list[TrashRow]
         ] = {}  # The entries whose chunks are being written, by `id(list)`.
-        # These are estimates, which each collection corrects. `Selection` describes the second one.
+        # These are estimates, which each collection corrects. `EvictionPlan` describes the second one.
         self.used_bytes = int(self._store.database.setting(_USED_SETTING) or 0)
         self._extra_bytes = int(self._store.database.setting(_EXTRA_SETTING) or 0)
 
@@ -368,7 +368,7 @@ class History:
         _log_eviction(set(rows).difference(spared), reason)
         return spared
 
-    def _select(self, rows: Sequence[TrashRow], new: Container[TrashRow], limits: Limits) -> Selection:
+    def _select(self, rows: Sequence[TrashRow], new: Container[TrashRow], limits: Limits) -> EvictionPlan:
         """Choose the entries that stay.
 
         Besides the tagged versions, three kinds of entries stay regardless of the limits:
@@ -389,7 +389,7 @@ class History:
             if own.get(row.file_key) == row.stored
             or (row.content in wanted and not (row.is_snapshot and row in new))
         ]
-        selection = Selection(self._parts, limits, new)
+        selection = EvictionPlan(self._parts, limits, new)
         selection.choose(
             sorted(rows, key=lambda row: row.trashed_at),
             protected,

@@ -30,7 +30,7 @@ NAME_SCHEMA: Final = {
 """The rules of `name_error` as JSON Schema, for the OpenAPI document."""
 _VERSION: Final = re.compile(".+@[0-9]+")
 # A tag is neither a version number nor a manifest id.
-TAG_PATTERN: Final = f"(?![0-9]+$)[A-Za-z0-9][A-Za-z0-9._+-]{{0,{limits.TAG_CHARS_MAX - 1}}}"
+TAG_PATTERN: Final = f"(?=[0-9]*[^0-9])[A-Za-z0-9][A-Za-z0-9._+-]{{0,{limits.TAG_CHARS_MAX - 1}}}"
 _TAG: Final = re.compile(TAG_PATTERN)
 _PEER_ID: Final = re.compile(f"[a-z2-7]{{{limits.PEER_ID_CHARS}}}")
 _SHA256: Final = re.compile(f"[0-9a-f]{{{limits.MANIFEST_ID_CHARS}}}")

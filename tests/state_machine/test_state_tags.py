@@ -133,10 +133,11 @@ def test_no_name_captures_a_tag_or_a_hash_and_no_tag_captures_a_name(world: Worl
     world.ok(tag("stable", 1))
     world.ok(version("two", name="decoy"))
     world.ok(version("two", name="logo@2x.png"))
-    world.ok(version("two", name="h@stable"))
+    world.ok(version(name="h@stable"))
     world.ok(version(name="f@2x"))
     for command in (
         version(name="f@stable"),
+        version(name="logo"),
         version("two", name="f@future"),
         version("two", name=f"gone@{'a' * 64}"),
         c.RenameFile("g", "decoy", "f@future", "two", 9),
@@ -144,6 +145,7 @@ def test_no_name_captures_a_tag_or_a_hash_and_no_tag_captures_a_name(world: Worl
         tag("2x", 1),
     ):
         assert world.no(command).error is Error.NAME_IS_REFERENCE
+    world.ok(version("two", name="logo"))
 
 
 def test_a_key_tags_only_what_another_device_keeps() -> None:

@@ -18,7 +18,7 @@ from state_machine.schema.names import is_sha256, is_tag
 from trimaran import reports as r
 from trimaran.client import Client
 from trimaran.errors import ConflictError, NotFoundError, UnavailableError, usage_error
-from trimaran.formatting import format_names, format_time, format_user
+from trimaran.formatting import format_names, format_time
 from trimaran.hints import command_line
 from trimaran.structs import convert_struct
 from trimaran.values import parse_path_in_group, split_version
@@ -49,14 +49,8 @@ async def resolve_reference(host: Host, group: str, typed: str) -> Reference:
         raise NotFoundError(
             f"{group}/{name} has no version with the hash {suffix}.", code="not-found", hint=hint
         )
-    if (named := await _find_head(host, group, typed)) is None:
+    if await _find_head(host, group, typed) is None:
         raise unknown_tag(head, suffix)
-    if head.tags and named.owner != head.owner:  # It may have been shared first, to pose as a tag.
-        raise ConflictError(
-            f"{group}/{typed} is no tag of {name}, but a separate share of {format_user(named.owner)}.",
-            code="conflict",
-            hint=f"If you mean that share, write {group}/{typed}@{named.version}. Its owner or an admin can rename it.",
-        )
     return Reference(typed, None)
 
 

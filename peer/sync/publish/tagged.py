@@ -179,7 +179,7 @@ class TaggedVersions:
                 ):
                     shares.setdefault((offer.group, offer.share_id), []).append(offer)
             for offers in shares.values():
-                with suppress(TrackerError, TrimaranError, OSError):
+                with suppress(TrackerError, OSError):
                     await self._check(offers)
 
     def _may_resume(self, offer: OfferedManifest, head: t.FileView | None) -> bool:
@@ -190,7 +190,7 @@ class TaggedVersions:
         return any(version.version in own for version in offer.versions)
 
     async def _check(self, offers: list[OfferedManifest]) -> None:
-        """End or resume the pins of one share. Raises `TrackerError`, `TrimaranError` and `OSError`."""
+        """End or resume the pins of one share. Raises `TrackerError` and `OSError`."""
         asked_at = time.monotonic()
         listed = await self._agent.fail_fast(self._listed_versions(offers[0].newest))
         tagged = set(listed[-1].tags.values())
@@ -204,7 +204,10 @@ class TaggedVersions:
             if not offer.is_pinned:
                 if not is_replicated and self._may_resume(offer, listed[-1]):
                     log.info("%s is kept for a tag, because no replica has it", _label(offer.newest))
-                    await self._hold(offer.group, offer.newest, lambda _: None)
+                    try:
+                        await self._hold(offer.group, offer.newest, lambda _: None)
+                    except TrimaranError as error:  # The next check tries again.
+                        await self._unpin(offer, f"that has failed ({error.code})")
             elif is_replicated:
                 await self._unpin(offer, "a replica has it")
             elif not any(version.version in tagged for version in same):

@@ -77,7 +77,10 @@ def file_view(state: State, group: str, name: str, row: File) -> FileView:
 def file_document(state: State, group: str, name: str, row: File) -> dict[str, Any]:
     """Return a view as plain JSON data, for an event or a result. Such data is the same after a snapshot."""
     lineage = json.decode(json.encode(row.lineage))
-    return structs.asdict(file_view(state, group, name, row)) | {"lineage": lineage}
+    fields = structs.asdict(file_view(state, group, name, row)) | {"lineage": lineage}
+    return {
+        field: value for field, value in fields.items() if value not in ({}, [])
+    }  # Most files have no tags.
 
 
 def file_event_path(group: str, name: str) -> str:

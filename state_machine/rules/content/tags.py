@@ -17,8 +17,9 @@ from state_machine.errors import Error, RuleError
 from state_machine.rules.audit_log import log_action
 from state_machine.rules.permissions import require_writer
 from state_machine.rules.registry import rule
-from state_machine.schema.names import is_sha256, is_tag
-from state_machine.state.rows import File, Member, Tag, replica_key, swarm_key
+from state_machine.schema.names import is_key_user, is_sha256, is_tag
+from state_machine.state.meter import metered
+from state_machine.state.rows import File, Member, Tag, file_key, replica_key, swarm_key
 from state_machine.state.state import State
 
 from . import files
@@ -37,7 +38,7 @@ def set_tag(state: State, command: SetTag, draft: Draft) -> Any:
     number = before.number if before else 0
     # After a restore of the cluster, setting a tag to the same version confirms it.
     is_restored = before is not None and before.revision < state.timelines.era_revision
-    if number == command.version and not is_restored:
+    if number == command.version and not (is_restored or (before and not number)):
         return {"file": files.file_document(state, group, name, current)}
     if number not in (command.expected, command.version):
         raise RuleError(
@@ -77,7 +78,8 @@ def set_tag(state: State, command: SetTag, draft: Draft) -> Any:
 def _check_target(state: State, command: SetTag, current: File, actor: Member) -> None:
     group, name = command.group, command.name
     version = files.find_version(state, group, name, command.version)
-    _reject_file_named_like(state, group, name, command.tag)
+    if state.files.get(group, reference := f"{name}@{command.tag}") is not None:
+        raise RuleError(Error.NAME_IS_REFERENCE, reference=reference, name=name)
     is_tagged = any(tag.number == version.number for tag in current.tags)
     if actor.is_key and not is_tagged and not _is_on_replica(state, group, name, version):
         raise RuleError(Error.TAG_NEEDS_REPLICA, group=group, name=name, version=version.number)
@@ -104,20 +106,24 @@ def _check_count(command: SetTag, current: File, tags: list[Tag], actor: Member)
         raise RuleError(Error.TOO_MANY_TAGS, group=command.group, name=command.name, limit=own_limit)
 
 
-def _reject_file_named_like(state: State, group: str, name: str, tag: str) -> None:
-    if state.files.get(group, f"{name}@{tag}") is not None:
-        raise RuleError(Error.NAME_IS_REFERENCE, reference=f"{name}@{tag}", name=name)
+def _is_admin(state: State, group: str, user: str) -> bool:
+    member = state.members.get(group, user)
+    return member is not None and member.is_admin
 
 
 def check_name_is_free(state: State, group: str, name: str, file: File, user: str, member: Member) -> None:
     """Raise `RuleError` if a file cannot get a name, because that would change what a tag or a hash refers to.
 
-    A tag that does not exist yet is reserved for the other file's owner, admins and access keys.
+    A tag that does not exist yet is reserved for the other file's owner, admins and access keys, whichever
+    file came first.
     """
     if state.cluster_version < CLUSTER_VERSION_1_3:
         return
-    for tag in file.tags:
-        _reject_file_named_like(state, group, name, tag.name)
+    for longer in sorted(metered(state.names_by_stem.get(file_key(group, name), ()))):
+        word, owner = longer.removeprefix(f"{name}@"), files.find_file(state, group, longer).owner
+        is_trusted = owner == file.owner or is_key_user(owner) or _is_admin(state, group, owner)
+        if file.tag(word) or (is_tag(word) and not is_trusted):
+            raise RuleError(Error.NAME_IS_REFERENCE, reference=longer, name=name)
     other_name, _, suffix = name.rpartition("@")
     other = state.files.get(group, other_name)
     is_reserved = (

@@ -262,7 +262,14 @@ def remove_as_member(state: State, command: RemoveVersion | WithdrawContent, dra
                 version=tag.number,
             )
     unlist(
-        state, draft, group, name, version, "" if actor.is_admin else command.actor, command.token_expiry_ms
+        state,
+        draft,
+        group,
+        name,
+        version,
+        command.actor,
+        "" if actor.is_admin else command.actor,
+        command.token_expiry_ms,
     )
     log_action(
         state, draft, group, command.at_ms, command.actor, "remove_version", name=name, version=version.number
@@ -271,16 +278,24 @@ def remove_as_member(state: State, command: RemoveVersion | WithdrawContent, dra
 
 
 def unlist(
-    state: State, draft: Draft, group: str, name: str, version: File, charged_to: str, token_expiry_ms: int
+    state: State,
+    draft: Draft,
+    group: str,
+    name: str,
+    version: File,
+    actor: str,
+    charged_to: str,
+    token_expiry_ms: int,
 ) -> None:
     """Remove an earlier version from the history with its tags, and revoke the tokens for it."""
     unlisted = history.remove_from_history(state, group, name, [version])
     current = state.files.rows(group)[name]
+    is_by_admin = (member := state.members.get(group, actor)) is not None and member.is_admin
     # An editor who may not change a tag must not free its name by withdrawing its version.
     other_tags = tuple(
         replace(tag, number=0) if tag.number == version.number else tag
         for tag in current.tags
-        if tag.number != version.number or charged_to not in ("", tag.set_by, current.owner)
+        if tag.number != version.number or not (is_by_admin or actor in (tag.set_by, current.owner))
     )
     current = replace(current, withdrawn_revision=draft.revision, tags=other_tags)
     value = {

@@ -155,7 +155,9 @@ def repeat_withdrawal(state: State, command: RepeatWithdrawal, draft: Draft) -> 
     if record is not None:
         state.withdrawals.put(group, _key(record), record)
     if version is not None:
-        versions.unlist(state, draft, group, name, version, "", command.token_expiry_ms)
+        versions.unlist(
+            state, draft, group, name, version, command.withdrawal.actor, "", command.token_expiry_ms
+        )
     elif record is not None:
         _announce(state, draft, group, name)
     if record is not None or version is not None:

@@ -24,6 +24,7 @@ from testkit.trackers.in_memory import Trackers, file_body, manifest_id, running
 FILES = "/v1/groups/boats/files"
 # These routes need no pagination, because a limit in the state or the handler keeps their lists short.
 SHORT_LISTS = {
+    "list_sources",  # At most 64 devices, and the manifest ids of one history.
     *("status", "list_nodes", "list_operators", "list_signing_keys"),
     *("list_controllers", "list_replicas", "list_unconfirmed_peers"),
     *("show_risk", "count_last_copies", "show_swarm"),

@@ -52,15 +52,6 @@ async def test_a_tag_or_a_hash_works_wherever_a_number_does(devices: Devices, tm
     await fails("no-such-tag", ana.untag("boats/model", "v1.0"))
 
 
-async def test_a_share_that_came_first_cannot_pose_as_a_tag(devices: Devices, tmp_path: Path) -> None:
-    ana, ben = await devices.add("ana"), await devices.add("ben")
-    await ben.share(write(tmp_path / "model@stable", weights="decoy"))
-    await ana.share(write(tmp_path / "model", weights="real"), tag="v1")
-    await fails("conflict", ana.tag("boats/model", "stable"))
-    assert "share of ben" in (await fails("conflict", ana.resolve("boats/model@stable"))).message
-    assert (await ana.resolve("boats/model@stable@1")).owner == "ben"
-
-
 async def test_tags_wait_for_the_upgrade_of_all_trackers(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

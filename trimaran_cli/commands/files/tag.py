@@ -52,7 +52,7 @@ def tag(
     if move and delete:
         raise usage_error("Specify either --move or --delete.")
     if name is None and (move or delete or at):
-        example = command_line("tag", "GROUP/NAME", "TAG", move=move, delete=delete)
+        example = command_line("tag", "GROUP/NAME", "TAG")
         raise usage_error("The tag is missing.", f"Write it after the share: {example}")
     out, client = common.output, common.client
     if name is None:
