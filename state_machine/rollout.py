@@ -111,12 +111,12 @@ def sync_statuses(
 ) -> Iterator[tuple[str, SyncStatus | Literal["offline"], str]]:
     """Yield (peer id, sync status, reason) for each syncing device, or only for those of the access key `key`.
 
-    With `tag`, only the mirrors that follow it want the version.
+    With `tag`, only the mirrors that follow one of the version's tags want it.
     """
     tags = {
         row.name: row.revision
         for row in find_file(state, group, name).tags
-        if (row.name == tag if tag else row.number >= version.number)
+        if (row.number == version.number if tag else row.number >= version.number)
     }
     versions = [listed for listed in state.history(group, name) if listed.number >= version.number]
     revisions = [max(listed.revision, listed.renamed_revision or 0) for listed in versions]

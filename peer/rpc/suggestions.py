@@ -72,5 +72,8 @@ async def _closest_in_group(host: Host, group: str, name: str, user: str) -> str
     else:
         async with host.account() as account:
             heads = (await account.trackers.list_files(group)).files
-    match = await asyncio.to_thread(closest_name, name, [head.name for head in heads])
+    names, stem = [head.name for head in heads], name.rpartition("@")[0] or name
+    if name in names or stem in names:
+        return None
+    match = await asyncio.to_thread(lambda: closest_name(name, names) or closest_name(stem, names))
     return match and f"{group}/{match}"

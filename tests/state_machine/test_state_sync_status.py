@@ -35,7 +35,7 @@ def fleet() -> Mirrors:
 
 def test_a_mirror_of_a_tag_counts_only_for_the_version_that_the_tag_names(fleet: Mirrors) -> None:
     def followers() -> list[str]:
-        version = fleet.state.version("g", "f", 1)
+        version = fleet.state.version("g", "f", fleet.state.files.get("g", "f").tag("stable").number)
         return [status for _, status, _ in sync_statuses(fleet.state, "g", "f", version, tag="stable")]
 
     notes = SyncNote("f", "unwanted"), SyncNote("f", "done", tag="stable")

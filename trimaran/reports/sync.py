@@ -301,6 +301,8 @@ class Rollout(FrozenStruct):
         if self.tag:
             add = command_line("sync add", f"{self.group}/{self.name}", "DIR", mode="mirror", tag=self.tag)
         check = "Check the name of the key. " if self.key else ""
+        if self.unwanted:
+            check += f"For mirrors that follow a tag, name it: {self.group}/{self.name}@TAG. "
         return (
             f"{check}Only synced folders and mirrors are listed, and no program that calls `cached_path`. "
             f"On each device that should have it: {add}"

@@ -178,5 +178,5 @@ class ShowRollout(Operation[RolloutResponse]):
         field(default="", name="key")
     )
     tag: Annotated[
-        str, Meta(description="Count only the mirrors that follow this tag, which replaces `version`")
+        str, Meta(description="Names the version, and counts only the mirrors that follow one of its tags")
     ] = ""

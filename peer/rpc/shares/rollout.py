@@ -11,10 +11,9 @@ from typing import Annotated, Final
 import msgspec
 
 from cluster.api import types as t
-from peer.home.records import FolderConfig
 from peer.rpc.host import Count, Host, handles
 from peer.rpc.shares.references import resolve_reference
-from peer.rpc.shares.sync_wait import publish_saves
+from peer.rpc.shares.sync_wait import publish_saves, publishing_folders
 from state_machine.schema.names import ACCESS_KEY_NAME_PATTERN, is_tag
 from trimaran import reports as r
 from trimaran.client import Client
@@ -54,7 +53,7 @@ async def rollout(
     report = await _ask(host, group, name, version, key, tag)
     if not wait:
         return report
-    if version is None and (folders := await _publishing_folders(host, group, name)):
+    if version is None and (folders := await publishing_folders(host, group, name)):
         for warning in await publish_saves(await host.engine(), folders, timeout_seconds):
             on_note(warning)
         report = await _ask(host, group, name, None, key, tag)
@@ -80,15 +79,6 @@ async def rollout(
         details=_details(report),
         hint=f"The rollout continues. To wait again: {again}",
     )
-
-
-async def _publishing_folders(host: Host, group: str, name: str) -> list[FolderConfig]:
-    """Return this device's folders that publish a share. The engine starts only if there are any."""
-    if host.running_engine is None:
-        saved = await (await host.current_session()).synced_folders()
-        if not any(folder.publishes and (folder.group, folder.name) == (group, name) for folder in saved):
-            return []
-    return [folder for folder in (await host.engine()).sync.folders.matching(group, name) if folder.publishes]
 
 
 async def _ask(host: Host, group: str, name: str, version: int | None, key: str, tag: str) -> r.Rollout:

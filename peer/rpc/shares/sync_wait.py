@@ -224,6 +224,15 @@ def _unpublished(report: SyncFolder) -> list[str]:
     return sorted({*report.unpublished, *held}) if report.publishes else []
 
 
+async def publishing_folders(host: Host, group: str, name: str) -> list[FolderConfig]:
+    """Return this device's folders that publish a share. The engine starts only if there are any."""
+    if host.running_engine is None:
+        saved = await (await host.current_session()).synced_folders()
+        if not any(folder.publishes and (folder.group, folder.name) == (group, name) for folder in saved):
+            return []
+    return [folder for folder in (await host.engine()).sync.folders.matching(group, name) if folder.publishes]
+
+
 async def publish_saves(
     engine: Engine, folders: Sequence[FolderConfig], seconds_max: float | None
 ) -> list[str]:

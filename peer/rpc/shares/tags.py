@@ -4,11 +4,14 @@ from __future__ import annotations
 
 from contextlib import AsyncExitStack
 
+from msgspec.structs import replace
+
 from cluster.api import types as t
 from peer.rpc.admin import groups
 from peer.rpc.host import Host, Seconds, handles
 from peer.rpc.shares import replica_wait
 from peer.rpc.shares.references import check_tag, resolve_reference, tags_of, unknown_tag
+from peer.rpc.shares.sync_wait import publish_saves, publishing_folders
 from peer.sharing.file_rights import FilePermissions
 from state_machine import commands as c
 from state_machine.schema.names import is_key_user
@@ -28,7 +31,10 @@ async def set_tag(
     await check_tag(host, tag)
     group, typed = parse_shared_name(shared)
     name, number = await resolve_reference(host, group, typed)
-    engine, head = await host.engine(), (await host.read(t.ShowFile(group, name))).file
+    engine, warnings = await host.engine(), []
+    if number is None:  # The user means the files that they see.
+        warnings = await publish_saves(engine, await publishing_folders(host, group, name), timeout_seconds)
+    head = (await host.read(t.ShowFile(group, name))).file
     version = (await host.read(t.ShowFile(group, name, version=number or head.version))).file
     previous = head.tags.get(tag, 0)
     if previous not in (0, version.version) and not move:
@@ -42,7 +48,7 @@ async def set_tag(
             await replica_wait.wait_for_replicas(
                 host, convert_struct(version, r.ShareResult), timeout_seconds, on_progress, needs_all=False
             )
-        return await _change(host, version, tag, version.version, previous)
+        return replace(await _change(host, version, tag, version.version, previous), warnings=warnings)
 
 
 @handles(Client.untag)

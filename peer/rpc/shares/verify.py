@@ -10,6 +10,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from cluster.api import types as t
 from peer.manifest import Manifest
 from peer.manifest_folder import ManifestFolder
 from peer.paths import covering_path, parent_of, with_ancestors
@@ -47,7 +48,7 @@ async def verify(host: Host, shared: str) -> r.Transfer:
     def is_meant(version: int, version_manifest_id: str) -> bool:
         return number in (None, version) and manifest_id in ("", version_manifest_id)
 
-    is_replicated = name == typed and await engine.replicas.verify(group, name)
+    is_replicated = await engine.replicas.verify(group, name)
     rows = []
     in_copies: Differences = {}
     for live in [live for live in engine.sync.copies.by_name(group, name) if live.is_saved]:
@@ -82,8 +83,7 @@ async def verify(host: Host, shared: str) -> r.Transfer:
         newest = max(cached, key=lambda version: version.record.version)
         size_bytes, path = cached_bytes, newest.files_root.as_posix()
         number, manifest_id = newest.record.version, newest.record.manifest_id
-    elif is_replicated:
-        head = await engine.downloads.find_version(group, name)
+    elif is_replicated and (head := await _replicated_version(host, group, typed)):
         size_bytes, path, number, manifest_id = head.size_bytes, "", head.version, head.manifest_id
     else:
         raise NotFoundError(
@@ -101,6 +101,14 @@ async def verify(host: Host, shared: str) -> r.Transfer:
         path=path,
         version=number,
     )
+
+
+async def _replicated_version(host: Host, group: str, typed: str) -> t.FileView | None:
+    """Return the version that a name refers to, if this device's replica has it."""
+    engine = await host.engine()
+    version = await engine.downloads.find_version(group, *await resolve_reference(host, group, typed))
+    key = engine.agent.credentials.require_group(group)
+    return version if engine.offers.is_replicated(key, version.share_id, version.manifest_id) else None
 
 
 async def _verify_copy(engine: Engine, live: LiveCopy) -> tuple[r.Transfer, Differences]:

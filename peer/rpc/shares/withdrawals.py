@@ -215,7 +215,7 @@ def _describe_tags(head: t.FileView, numbers: list[int], effect: str) -> list[st
     """Warn if some versions have tags, whose names replace the braces in `effect`."""
     if not (tags := [tag for tag, number in head.tags.items() if number in numbers]):
         return []
-    command = command_line("tag", f"{share_label(head)}@N", tags[0], move=True)
+    command = command_line("tag", f"{share_label(head)}@N", "TAG" if tags[1:] else tags[0], move=True)
     return [f"{effect.format(format_names(tags))} until it names another version: {command}"]
 
 

@@ -76,6 +76,15 @@ async def test_share_publishes_nothing_that_cannot_get_its_tag(devices: Devices,
     assert (await ana.resolve("boats/db.sql@v1")).version == 1
 
 
+async def test_a_tag_in_a_synced_folder_includes_the_latest_save(devices: Devices, tmp_path: Path) -> None:
+    ana, work = await devices.add("ana"), write(tmp_path / "work", paper="draft")
+    await ana.sync.add("boats/work", work)
+    write(work, paper="final")
+    await ana.tag("boats/work", "submitted")
+    await ana.get("boats/work@submitted", tmp_path / "copy")
+    assert read(tmp_path / "copy") == {"work/paper": b"final"}
+
+
 async def test_a_key_tags_only_once_a_replica_has_the_version(devices: Devices, tmp_path: Path) -> None:
     nas, model = await devices.add("nas"), write(tmp_path / "model", weights="one")
     key = await nas.call(lambda client: client.keys.create("boats", "ci", write=True))
@@ -85,6 +94,7 @@ async def test_a_key_tags_only_once_a_replica_has_the_version(devices: Devices, 
     await nas.replicas.add("boats", tmp_path / "replica")
     await ci.share(model, tag="v1")
     await ci.stop()
+    assert (await nas.verify("boats/model@v1")).version == 1
     await nas.get("boats/model@v1", tmp_path / "there")
     assert read(tmp_path / "there") == {"model/weights": b"one"}
 

@@ -158,6 +158,10 @@ def mv(shared: SharedName, new_name: str, /, *, common: CommonOptions = DEFAULTS
             f"Its versions have new numbers, because {renamed} has already used the old ones: {changes}.",
             f"Change the scripts that name a version. To see all numbers: {command_line('log', renamed)}",
         ]
+    if file.tags:
+        lines.append(
+            f"Its tags have moved with it. Programs, mirrors and jobs that name {shared} must now name {renamed}."
+        )
     common.output.result(file, lines)
 
 
@@ -309,6 +313,8 @@ def restore(
         summary = f"Restored {shared}. Its current version is {share.version}."
     out.result(share, summary)
     if share.source_version and not share.is_unchanged:
-        out.note("Synced folders update automatically. Update other working copies with `get --replace`.")
+        out.note(
+            "Synced folders update automatically, unless they follow a tag. Update other working copies with `get --replace`."
+        )
     out.note(*share.warnings)
     return Exit.UNFINISHED if share.unavailable_count else Exit.DONE

@@ -11,7 +11,7 @@ from trimaran.formatting import format_time
 from trimaran.hints import command_line
 from trimaran.values import parse_time
 from trimaran_cli.commands.common.arguments import NonEmpty, SharedPath, WaitTimeout
-from trimaran_cli.commands.common.versions import At, version_at
+from trimaran_cli.commands.common.versions import At, from_local_path, version_at
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.progress import ProgressDisplay
 
@@ -44,16 +44,19 @@ def tag(
         trimaran tag crew/model
 
     Args:
-        shared: A version. Without @, the current one.
+        shared: A version, or a synced folder. Without @, the current one, after this device's latest saves.
         name: Letters, digits and `._+-`, but not a number alone. Without it, the tags are listed.
         move: Take the tag from the version that has it.
         delete: Delete the tag. Its version stays in the history.
     """
     if move and delete:
         raise usage_error("Specify either --move or --delete.")
+    shared = from_local_path(common, shared)
+    if name is None and delete and "@" in shared:
+        shared, _, name = shared.rpartition("@")
     if name is None and (move or delete or at):
         example = command_line("tag", "GROUP/NAME", "TAG")
-        raise usage_error("The tag is missing.", f"Write it after the share: {example}")
+        raise usage_error("Specify the tag.", f"Write it after the share: {example}")
     out, client = common.output, common.client
     if name is None:
         _list_tags(common, shared)
@@ -70,11 +73,13 @@ def tag(
         )
     share, before = f"{result.group}/{result.name}", result.previous_version
     moved = f" instead of {before}" if before not in (0, result.version) else ""
+    new = "" if before else "The new tag "
     lines = [
-        f"{share}@{name} is version {result.version}{moved}.",
+        f"{new}{share}@{name} is version {result.version}{moved}.",
         f"To pin its content: {share}@{result.manifest_id}",
     ]
     out.result(result, lines)
+    out.note(*result.warnings)
 
 
 def _list_tags(common: CommonOptions, shared: str) -> None:
