@@ -8,6 +8,7 @@ import msgspec
 
 from cluster.api import types as t
 from cluster.api.routes import ROUTES
+from state_machine.schema.fields import TagName
 from state_machine.schema.invites import UserInviteType
 from state_machine.schema.names import UUID7_PATTERN
 from state_machine.schema.operations import Access, Route
@@ -15,6 +16,7 @@ from state_machine.schema.operations import Access, Route
 _REF = "#/components/schemas/{name}"
 # The type of each path parameter, by its name in any route. Other names are documented as plain strings.
 _PATH_TYPES: dict[str, Any] = {
+    "tag": TagName,
     "group": t.GroupName,
     "user": t.UserName,
     "name": t.FileName,

@@ -460,6 +460,7 @@ def test_an_interrupted_upgrade_keeps_the_old_program_and_can_be_repeated(team: 
     win.answer("group", "list")
 
 
+@pytest.mark.long
 def test_the_installer_upgrades_a_running_device_and_uninstalls_only_the_program(team: Team) -> None:
     win = team.win
     anas, wins = team.synced("kept", {"file": "first"})

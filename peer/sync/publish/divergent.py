@@ -88,16 +88,26 @@ class DivergentVersions:
     async def _reject_unrecorded_files(
         self, copy: WorkingCopy, lost: Manifest, withdrawn: WithdrawnContent, history: Sequence[t.FileView]
     ) -> None:
-        """Raise `TrimaranError` if a lost version has files of a withdrawn one that its remover could not read."""
+        """Raise `TrimaranError` if a lost version may have files of a withdrawn one that its remover could not read."""
         unrecorded = {one.version_id for one in withdrawn.withdrawals if one.has_unread and not one.digests}
         offered = self._offers.offered_versions(copy.group, copy.share_id)
         removed = [version.manifest_id for version in offered if version.version_id in unrecorded]
         listed = [version.manifest_id for version in history if version.version_id not in unrecorded]
-        if not removed:
+        if not unrecorded:
             return
 
         def has_any() -> bool:
             exclusive = hashes_only_in(self._store, removed, listed)
+            if len(removed) < len(
+                unrecorded
+            ):  # Without its manifest, any file that the group once had may be in it.
+                known = history[-1].lineage
+                seen = {
+                    file.file_hash
+                    for file in lost.files
+                    if not origin_stamp(file) or origin_stamp(file) in known
+                }
+                exclusive |= hashes_missing_from(self._store, seen, listed)
             return any(file.size_bytes and file.file_hash in exclusive for file in lost.files)
 
         if await asyncio.to_thread(has_any):

@@ -34,11 +34,16 @@ def opened(monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
 
 @pytest.mark.parametrize("reader", ["get", "cached_path", "scattered get"])
 async def test_tiny_files_arrive_and_are_read_once(
-    devices: Devices, tmp_path: Path, opened: Counter[str], monkeypatch: pytest.MonkeyPatch, reader: str
+    devices: Devices,
+    tmp_path: Path,
+    request: pytest.FixtureRequest,
+    monkeypatch: pytest.MonkeyPatch,
+    reader: str,
 ) -> None:
     ana, ben = await devices.add("ana", timings=fast(piece_read_seconds=0.2)), await devices.add("ben")
     files = {f"{number:03}": os.urandom(20) for number in range(300)}
     await ana.share(write(tmp_path / "labels", files))
+    opened = request.getfixturevalue("opened")  # `share` has read the files too.
     target = tmp_path / "out/labels"
     if reader == "cached_path":
         target = await ben.call(lambda client: client.cached_path("boats/labels"))

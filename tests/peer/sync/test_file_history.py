@@ -177,7 +177,7 @@ async def test_the_log_says_when_a_file_is_too_large_for_the_history(
     devices: Devices, tmp_path: Path
 ) -> None:
     ana = await devices.add("ana", history_bytes=100_000)
-    await ana.share(write(tmp_path / "work", video=bytes(60_000), brief="small"))
+    await ana.sync.add(SHARE, write(tmp_path / "work", video=bytes(60_000), brief="small"))
     for shared in (SHARE, f"{SHARE}/video"):
         [warning] = (await ana.history(shared)).warnings
         assert "too large" in warning

@@ -227,6 +227,7 @@ async def test_file_table_supports_download_rename_and_removal(
 
 
 @pytest.mark.usefixtures("large_shares")
+@pytest.mark.usefixtures("nothing_is_gone")
 async def test_uploads_are_shared_and_an_existing_name_gets_a_new_version(
     devices: Devices, browser: Browser, tmp_path: Path, home_folder: Path
 ) -> None:

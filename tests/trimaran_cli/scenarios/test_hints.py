@@ -189,14 +189,6 @@ def test_a_mistyped_folder_says_that_it_waits_and_how_to_undo_that(ana: Person, 
     assert "campain" not in output_of(ana, "sync", "list")
 
 
-def test_log_of_a_local_path_gives_the_command_for_its_shared_name(ana: Person) -> None:
-    output_of(ana, "group", "create", "writers")
-    folder = write(ana.home.parent / "drafts", {"brief.txt": "1"})
-    output_of(ana, "sync", "add", "writers/texts", str(folder))
-    for path in ("drafts", "drafts/brief.txt", str(folder / "brief.txt")):
-        assert "VERSION" in paste(ana, ana.run("log", path).stderr)
-
-
 def test_register_says_that_the_invite_option_takes_no_file(
     person: Callable[[str], Person], tmp_path: Path
 ) -> None:

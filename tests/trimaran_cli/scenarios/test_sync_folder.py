@@ -84,7 +84,9 @@ async def test_synced_folder_survives_updates_restarts_and_removal(
 
 def test_a_command_without_options_changes_none(ana: Person, tmp_path: Path) -> None:
     ana.answer("group", "create", "options")
-    receiving = "--include=a --max-size=1G --quota=2G --from-now --exec=true --check=true --allow-unsafe=b"
+    receiving = (
+        "--include=a --max-size=1G --quota=2G --from-now --exec=true --check=true --allow-unsafe=b --tag=v"
+    )
     publishing = (
         "--exclude=c --allow-secret=d --allow-mass-deletion --dereference --busy-timeout=5s --git=sync"
     )
