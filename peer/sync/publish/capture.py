@@ -33,9 +33,8 @@ from trimaran.formatting import format_count, format_size
 from trimaran.reports import OnProgress
 from trimaran.tasks import wait_for_event
 
-FOREGROUND_BYTES_MAX: Final = (
-    64 << 20
-)  # An automatic publish waits for this much, and for one batch of files at most.
+# An automatic publish waits for this much, and for one batch of files at most.
+FOREGROUND_BYTES_MAX: Final = 64 << 20
 FILES_MAX: Final = ENTRIES_MAX // 2  # An automatic version may take half of the store's entries.
 # While the store has served a transfer within `BUSY_SECONDS`, copying pauses after each step. It goes on at 8 MB/s.
 BUSY_SECONDS: Final = 2.0
@@ -172,19 +171,27 @@ class Capturer:
     ) -> Missed:
         """Take snapshots, and pause for transfers, which compete for the processor and the disk. Blocks."""
         count.size_bytes, unpaused_bytes = _size_of(rows), 0
-        # The receivers of a large version are about to begin.
         is_large = count.size_bytes + len(rows) * _FILE_COST_BYTES > FOREGROUND_BYTES_MAX
         expected_at = time.monotonic() if is_large else 0.0
+
+        def is_busy() -> bool:
+            return time.monotonic() - max(self._store.last_read_at, expected_at) < BUSY_SECONDS
 
         def pause(size_bytes: int) -> None:
             nonlocal unpaused_bytes, pause_seconds_max
             on_read(size_bytes)
             unpaused_bytes += size_bytes + _FILE_COST_BYTES
-            is_busy = time.monotonic() - max(self._store.last_read_at, expected_at) < BUSY_SECONDS
-            if is_busy and unpaused_bytes >= STEP_BYTES and pause_seconds_max > 0:
+            if is_busy() and unpaused_bytes >= STEP_BYTES and pause_seconds_max > 0:
                 unpaused_bytes, pause_seconds_max = 0, pause_seconds_max - PAUSE_SECONDS
                 time.sleep(PAUSE_SECONDS)
 
+        # Even preparing a large copy would delay the receivers that are about to begin.
+        for _ in range(int(COMMAND_PAUSE_SECONDS_MAX / PAUSE_SECONDS)) if is_large else ():
+            if not is_busy():
+                break
+            on_read(0)
+            pause_seconds_max -= PAUSE_SECONDS
+            time.sleep(PAUSE_SECONDS)
         return self._history.capture(rows, pause) if rows else Missed([], [])
 
     async def _run_counted[T](
