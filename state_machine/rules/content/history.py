@@ -81,8 +81,9 @@ def plan_pruning(
     """
     *earlier, head = state.history(group, name)
     # Tags have their own limit, so that no number of them can block a publish.
-    tagged = {tag.number for tag in head.tags}
-    listed = [*(version for version in earlier if version.number not in tagged), head]
+    numbers = {tag.number for tag in head.tags}
+    tagged = [version for version in earlier if version.number in numbers]
+    listed = [*(version for version in earlier if version.number not in numbers), head]
     now_ms = min(new.shared_ms, listed[-1].shared_ms)  # Using the earlier time tolerates one fast clock.
     # A state that outlives the day on which it was written is also in that day's last version. Any other state was
     # replaced within a day.
@@ -96,24 +97,29 @@ def plan_pruning(
         or version.lineage.stamp in redundant_stamps
         or version.shared_ms < cutoff_ms
     ]
-    if pruned or not (evicted := _plan_eviction(state, group, name, listed, prunable, new, manages=manages)):
+    if pruned or not (
+        evicted := _plan_eviction(state, group, name, listed, tagged, prunable, new, manages=manages)
+    ):
         return pruned, 0
     return [evicted], listed[listed.index(evicted) + 1].shared_ms
 
 
 def _plan_eviction(
-    state: State, group: str, name: str, listed: list[File], prunable: list[File], new: File, *, manages: bool
+    state: State,
+    group: str,
+    name: str,
+    listed: list[File],
+    tagged: list[File],
+    prunable: list[File],
+    new: File,
+    *,
+    manages: bool,
 ) -> File | None:
     """Return the version that must make way for `new`, or None if `new` fits. Raises `RuleError` if none may."""
     author, prunable_numbers = new.shared_by, {version.number for version in prunable}
     protected = [version for version in listed if version.number not in prunable_numbers]
     own = [version for version in protected if version.shared_by == author]
-    listed_numbers = {version.number for version in listed}
-    own_tagged = [
-        version
-        for version in state.history(group, name)
-        if version.shared_by == author and version.number not in listed_numbers
-    ]
+    own_tagged = [version for version in tagged if version.shared_by == author]
     has_key_limits = _has_key_limits(state, author)
     if has_key_limits:
         file_max, author_max = limits.KEY_HISTORY_PER_FILE_MAX, limits.HISTORY_PER_FILE_AND_KEY_MAX
