@@ -593,12 +593,15 @@ async def test_a_link_includes_the_latest_save_or_says_that_it_does_not(
 
 async def save_until_pruned(editor: Device, file: Path, version: int) -> None:
     """Overwrite a synced file in place until the history has lost a version."""
-    for number in range(30):
-        history = await editor.log("boats/site")
-        if version not in [listed.version for listed in history]:
-            return
-        file.write_text(f"save {number}")
-        await eventually(partial(editor.log, "boats/site"), partial(is_newer, history[-1].version))
+    with pytest.MonkeyPatch.context() as patch:
+        # The last version of an hour is not pruned, so no hour may end.
+        patch.setattr("state_machine.rules.content.history.HOUR_MS", 1 << 60)
+        for number in range(30):
+            history = await editor.log("boats/site")
+            if version not in [listed.version for listed in history]:
+                return
+            file.write_text(f"save {number}")
+            await eventually(partial(editor.log, "boats/site"), partial(is_newer, history[-1].version))
     raise AssertionError(f"version {version} is never pruned")
 
 
