@@ -9,11 +9,13 @@ boundaries within the size limits.
 
 from __future__ import annotations
 
+import os
 import struct
 import sys
 from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from functools import lru_cache
 from itertools import accumulate
 from typing import BinaryIO, Final
@@ -32,7 +34,7 @@ LIST_BYTES_MAX: Final = 96 << 20
 # The sizes and `_LIST_DOMAIN` are part of the protocol: a change invalidates existing chunk lists.
 _SIZE_TIERS: Final = ((3 * 10**9, 64 << 10), (300 * 10**9, 512 << 10), (FILE_BYTES_MAX, 4 << 20))
 _SPREAD: Final = 4  # A chunk's length is within this factor of the average.
-_STREAM_BYTES_MIN: Final = 1 << 20
+_BLOCK_BYTES: Final = 4 << 20
 _ROW: Final = struct.Struct(f">I{HASH_BYTES}s")
 _LIST_DOMAIN: Final = "Trimaran 2026-12-26 chunk list"
 
@@ -179,15 +181,28 @@ def chunk_file(
         data = file.read(size_bytes)
         on_read(len(data))
         return ChunkList.of_small_file(len(data), blake3_digest(data))
-    chunker, rows = _chunker(_average_bytes(size_bytes)), bytearray()
-    # A stream clears a buffer of two chunks of the maximum length, which is more than most files have.
-    is_short = size_bytes < _STREAM_BYTES_MIN
-    for chunk in chunker.cut_buf(file.read(size_bytes + 1)) if is_short else chunker.cut_stream(file):
-        rows += _ROW.pack(chunk.length, blake3_digest(chunk.data))
-        on_read(chunk.length)
-        if chunk.offset > size_bytes:  # The file is growing, possibly faster than it can be read.
-            break
-    return ChunkList(bytes(rows))
+    chunker, chunk_bytes = _chunker(_average_bytes(size_bytes)), chunk_bytes_max(size_bytes)
+    block_bytes, rows, offset, hashed = max(_BLOCK_BYTES, 3 * chunk_bytes), bytearray(), 0, None
+    # Another thread hashes each block while this one reads and cuts the next. A file of one block starts no thread.
+    with ThreadPoolExecutor(1, thread_name_prefix="hashing") as hasher:
+        while True:
+            # The extra byte shows that the file has grown, possibly faster than it can be read.
+            block = file.read(wanted_bytes := min(block_bytes, size_bytes + 1 - offset))
+            is_last = len(block) < wanted_bytes or offset + len(block) > size_bytes
+            # A chunk that could reach into the next block is cut again there.
+            last_start = len(block) if is_last else len(block) - chunk_bytes
+            chunks = [chunk.data for chunk in chunker.cut_buf(block) if chunk.offset <= last_start]
+            on_read(cut_bytes := sum(map(len, chunks)))
+            rows += hashed.result() if hashed else b""
+            if is_last:
+                return ChunkList(bytes(rows + _rows_of(chunks)))
+            hashed = hasher.submit(_rows_of, chunks)
+            offset += cut_bytes
+            file.seek(cut_bytes - len(block), os.SEEK_CUR)
+
+
+def _rows_of(chunks: Sequence[memoryview]) -> bytes:
+    return b"".join(_ROW.pack(len(chunk), blake3_digest(chunk)) for chunk in chunks)
 
 
 def buffer_for(chunks: Sequence[Chunk]) -> memoryview:

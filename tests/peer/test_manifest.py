@@ -14,6 +14,7 @@ import pytest
 from blake3 import blake3
 from hypothesis import given
 from hypothesis import strategies as st
+from pyfastcdc import FastCDC
 
 from peer.compression import DecompressionError, compress, decompress, zstd
 from peer.manifest import (
@@ -95,6 +96,21 @@ def test_the_cut_points_are_pinned() -> None:
 )
 def test_the_cut_points_of_huge_files_are_pinned(size_bytes: int, first: int) -> None:
     assert chunk_file(io.BytesIO(blake3(b"noise").digest(17 * MIB)), size_bytes)[0].length == first
+
+
+@pytest.mark.parametrize("size_bytes", [4 * MIB - 1, 4 * MIB, 4 * MIB + 1, 13 * MIB + 5])
+@pytest.mark.parametrize("kind", ["noise", "zeros"])
+def test_the_cut_points_do_not_depend_on_the_blocks_in_which_a_file_is_read(
+    size_bytes: int, kind: str
+) -> None:
+    data = blake3(b"noise").digest(size_bytes) if kind == "noise" else bytes(size_bytes)
+    whole = FastCDC(64 << 10, min_size=16 << 10, max_size=256 << 10).cut_buf(data)
+    counts = []
+    chunks = chunk_file(io.BytesIO(data), size_bytes, counts.append)
+    assert [(one.offset, one.digest) for one in chunks] == [
+        (one.offset, blake3(one.data).digest()) for one in whole
+    ]
+    assert sum(counts) == chunks.size_bytes == size_bytes
 
 
 def test_the_id_is_pinned_and_does_not_depend_on_the_order() -> None:
