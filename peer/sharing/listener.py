@@ -12,6 +12,7 @@ from typing import Any, Final, cast
 from aiohttp import web
 
 from cluster.api.certificates import remote_peer_id
+from peer.sharing.uploads import UNSENT_BYTES
 from peer.swarm.rendezvous import Circuit
 from trimaran.network.acceptor import Acceptor, accept_with_tls, client_network
 from trimaran.network.dialing import closed_on_error
@@ -25,8 +26,6 @@ from trimaran.system.sockets import limit_unsent_bytes
 log = logging.getLogger("trimaran.peer.listener")
 
 CONNECTIONS_MAX: Final = 1024
-# The most unsent bytes that the kernel buffers per socket. More would delay other responses on a slow link.
-UNSENT_BYTES_MAX: Final = 128 << 10
 # Incoming connections carry only requests. A small receive buffer limits the size of each read, and so the memory
 # that a connection can fill before flow control stops it.
 RECEIVE_BUFFER_BYTES: Final = 32 << 10
@@ -110,7 +109,7 @@ class PeerListener(LimitedServer):
     async def _serve(
         self, make_connection: Callable[[], PeerConnection], opened: socket.socket, address: str
     ) -> None:
-        limit_unsent_bytes(opened, UNSENT_BYTES_MAX)
+        limit_unsent_bytes(opened, UNSENT_BYTES)
         opened.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, RECEIVE_BUFFER_BYTES)
         await accept_with_tls(make_connection, opened, address, self.tls, HANDSHAKE_SECONDS_MAX)
 

@@ -17,9 +17,14 @@ from cluster.api.tokens import Claims
 from peer.strategy.bandwidth import RateLimiter
 from peer.swarm.swarm import Swarm
 from trimaran.network.abort import abort
-from trimaran.system.sockets import reset_on_close
+from trimaran.system.sockets import limit_unsent_bytes, reset_on_close
 
 WRITE_BYTES: Final = 256 << 10  # The size of one write without a rate limit.
+# The unsent bytes that the kernel buffers per socket. More would delay other responses on a slow link. A fast link gets
+# enough for `UNSENT_SECONDS`, because it would otherwise be idle whenever the event loop is busy.
+UNSENT_BYTES: Final = 128 << 10
+UNSENT_BYTES_MAX: Final = 4 << 20
+UNSENT_SECONDS: Final = 0.02
 WRITE_SECONDS_MAX: Final = 30.0  # A peer that does not read for this long loses its slot.
 # Under a rate limit, blocks are smaller and more frequent, so that the receiver does not mistake this peer
 # for dead.
@@ -75,6 +80,9 @@ class Uploads:
         self._active[transport] = claims, swarm.manifest_id
         try:
             await self.before_upload()
+            unsent_bytes = int(swarm.upload_rate.bytes_per_second(self._loop.time()) * UNSENT_SECONDS)
+            if opened := transport.get_extra_info("socket"):
+                limit_unsent_bytes(opened, min(max(unsent_bytes, UNSENT_BYTES), UNSENT_BYTES_MAX))
             await response.prepare(request)
             remaining = memoryview(body)  # Slicing a memoryview does not copy, unlike slicing bytes.
             while remaining:
