@@ -7,7 +7,6 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from peer.patterns import Patterns
 from trimaran.errors import usage_error
 from trimaran.system.paths import real_path
 from trimaran.values import exact_pattern
@@ -19,6 +18,8 @@ def exclusions_for(folder: Path, values: Sequence[str]) -> tuple[str, ...]:
     """Return the patterns for a folder. A value that names an existing path in it, and would not match that, gives its own."""
     root, patterns = Path(real_path(folder.expanduser())), []
     for value in values:
+        from peer.patterns import Patterns  # noqa: PLC0415 - Slow to import, and most commands exclude nothing.
+
         named = (_path_in(root, start, value) for start in (Path.cwd(), root) if not value.startswith("!"))
         paths = dict.fromkeys(filter(None, named))
         if "." in paths and value.rstrip("/") not in (root.name, ""):
