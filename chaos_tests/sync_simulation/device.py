@@ -14,7 +14,7 @@ from peer.daemon.lifecycle import Daemon
 from peer.paths import path_in_share
 from peer.rpc.dispatch import dispatch
 from peer.settings import Timings
-from peer.storage.index import FileStatus
+from peer.storage.rows import FileStatus
 from peer.supervision.watchdog import Watchdog
 from peer.sync.planning.situation import RunHook, Update
 from peer.sync.state.live_copy import LiveCopy

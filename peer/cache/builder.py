@@ -21,8 +21,8 @@ from peer.home.records import GroupKey, Selection
 from peer.manifest import Manifest
 from peer.manifest_folder import ManifestFolder
 from peer.paths import check_storable, path_in_share
-from peer.storage.index import ContentLocation, FileStatus
 from peer.storage.plan import Selector, TargetEntry, target_entries, without_unstorable
+from peer.storage.rows import ContentLocation, FileStatus
 from peer.storage.store import Store
 from trimaran.chunks import SMALL_BYTES_MAX, ChunkList
 from trimaran.errors import DeniedError, NotFoundError, usage_error

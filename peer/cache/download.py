@@ -28,7 +28,7 @@ from peer.errors import is_disk_full
 from peer.home.records import GroupKey
 from peer.settings import Timings
 from peer.sharing.offers import Offers
-from peer.storage.index import ContentLocation
+from peer.storage.rows import ContentLocation
 from peer.storage.store import Store
 from peer.version_fates import reuse_scope
 from trimaran import reports as r

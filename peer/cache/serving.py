@@ -25,7 +25,7 @@ from peer.home.records import GroupKey
 from peer.manifest import Manifest
 from peer.manifest_folder import ManifestFolder
 from peer.sharing.offers import Offers
-from peer.storage.index import ContentLocation, FileStatus
+from peer.storage.rows import ContentLocation, FileStatus
 from peer.storage.store import Store
 from peer.tracker.agent import TrackerAgent
 from peer.tracker.group_view import GroupView

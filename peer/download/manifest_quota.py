@@ -23,7 +23,7 @@ from peer.manifest import Manifest
 from peer.manifest_folder import file_sizes
 from peer.sharing.cleanup import Cleaner
 from peer.sharing.offers import Offers
-from peer.storage.index import disk_bytes
+from peer.storage.rows import disk_bytes
 from peer.storage.store import Store
 from peer.tracker.group_view import GroupViews
 from trimaran.errors import NoSpaceError

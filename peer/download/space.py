@@ -16,7 +16,7 @@ from peer.download import errors
 from peer.home.records import GroupKey
 from peer.manifest import FileEntry
 from peer.storage.history import History
-from peer.storage.index import TrashRow
+from peer.storage.rows import TrashRow
 from peer.storage.staging import staged_bytes
 from peer.storage.store import Store
 from peer.storage.trash import Trash, total_used_bytes, trash_root

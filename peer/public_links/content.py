@@ -23,7 +23,7 @@ from peer.caches import LruCache
 from peer.home.records import GroupKey
 from peer.manifest import FileEntry, Manifest
 from peer.manifest_folder import HASH_GLOB, ManifestFolder
-from peer.storage.index import ContentLocation, FileStatus, disk_bytes
+from peer.storage.rows import ContentLocation, FileStatus, disk_bytes
 from peer.storage.staging import sync_new_files
 from peer.storage.store import Store
 from peer.storage.threads import OnRead

@@ -33,7 +33,7 @@ from peer.manifest import Manifest
 from peer.manifest_folder import ManifestFolder, file_sizes
 from peer.paths import METADATA_FOLDER
 from peer.replica.rules import StoredVersion
-from peer.storage.index import disk_bytes
+from peer.storage.rows import disk_bytes
 from peer.storage.trash import make_trash
 from trimaran.stored_format import RELEASE_FILE, MigrationSteps, StoredFormat
 from trimaran.system.durable_files import sync_folder, write_durably
@@ -67,6 +67,7 @@ class ShareRecord(Struct, kw_only=True):
     name: str
     # The versions, oldest first. Replace this list instead of modifying it, because other threads read it.
     versions: list[StoredVersion] = []
+    tags: dict[str, int] = {}  # The number of each tagged version, for `replica export`.
     plain: PlainFiles = msgspec.field(default_factory=PlainFiles)
     object_count: int = 0  # The count at the last save. A mismatch at startup reveals outside changes.
     damaged: set[bytes] = set()  # The objects that failed verification. Their intact chunks are still served.

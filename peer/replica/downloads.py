@@ -38,7 +38,7 @@ from peer.replica.directory import ShareDirectory
 from peer.replica.inventory import Inventory
 from peer.replica.objects import StoredShare
 from peer.sharing.offers import Offers
-from peer.storage.index import disk_bytes
+from peer.storage.rows import disk_bytes
 from peer.storage.store import Store
 from peer.storage.trash import Trash, total_used_bytes
 from peer.tracker.agent import TrackerAgent

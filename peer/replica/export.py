@@ -44,14 +44,24 @@ def list_versions(folder: Path) -> list[ReplicaVersion]:
 
 
 def _report(record: ShareRecord, version: StoredVersion) -> ReplicaVersion:
+    # A version that the trackers have lost may have the number of a listed one.
+    tags = {
+        tag: number
+        for tag, number in record.tags.items()
+        if number == version.number and not version.is_orphaned
+    }
     return convert_struct(
-        version, ReplicaVersion, name=record.name, file_id=record.share_id, version=version.number
+        version, ReplicaVersion, name=record.name, file_id=record.share_id, version=version.number, tags=tags
     )
 
 
-def export_version(
-    folder: Path, name: str, number: int | None, file_id: int | None, output: Path
-) -> ReplicaVersion:
+def _references(version: ReplicaVersion) -> list[str]:
+    """Return the ways in which a user can name a version."""
+    suffixes = (version.version, version.manifest_id, *version.tags)
+    return [version.name, *(f"{version.name}@{suffix}" for suffix in suffixes)]
+
+
+def export_version(folder: Path, name: str, file_id: int | None, output: Path) -> ReplicaVersion:
     """Copy a version to the new path `output`, and verify every file. Raises TrimaranError and OSError.
 
     The defaults are the newest share with this name, and its newest whole version. If files are missing or
@@ -60,13 +70,13 @@ def export_version(
     matches = [
         version
         for version in list_versions(folder)
-        if version.name == name and file_id in (None, version.file_id) and number in (None, version.version)
+        if name in _references(version) and file_id in (None, version.file_id)
     ]
     if not matches:
         raise NotFoundError(
             f"The replica in {folder} has no such version of {name}.",
             code="not-found",
-            hint=f"Give NAME or NAME@N, without a group or a path. To list its versions: {command_line('replica export', folder)}",
+            hint=f"Give NAME, NAME@N or NAME@TAG, without a group or a path. To list its versions: {command_line('replica export', folder)}",
         )
     # Prefer the newest share, then a whole version. `max` returns the first of equal items, so reversing the
     # list makes the newest version win.

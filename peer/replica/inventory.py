@@ -28,7 +28,7 @@ from peer.replica.directory import PlainFiles, ShareRecord
 from peer.replica.objects import ObjectStore, StoredShare
 from peer.replica.rules import LocalShareState, StoredVersion
 from peer.sharing.offers import Offers
-from peer.storage.index import ContentLocation, FileStatus
+from peer.storage.rows import ContentLocation, FileStatus
 from peer.storage.store import Store
 from peer.storage.trash import Trash
 from peer.tracker.agent import TrackerAgent
@@ -264,6 +264,7 @@ class Inventory:
             await self._offers.withdrawals.wait(self.group, [share.id])
         record_before = msgspec.json.encode(record)
         record.name, record.is_orphaned, record.removed_at = assignment.name, False, None
+        record.tags = head.tags
         if assignment.first is not None:  # Restored trackers may have lost the release.
             record.released_at = None
         listed_keys = {(listed.version_id, listed.manifest_id) for listed in assignment.versions}

@@ -19,7 +19,7 @@ from peer.manifest import Manifest
 from peer.paths import is_valid_name
 from peer.replica.directory import ShareDirectory, ShareRecord, read_records
 from peer.replica.rules import StoredVersion
-from peer.storage.index import Signature, TrashReason, disk_bytes
+from peer.storage.rows import Signature, TrashReason, disk_bytes
 from peer.storage.staged_files import entries_by_hash
 from peer.storage.store import NO_RESOURCES, Store
 from peer.storage.threads import OnRead

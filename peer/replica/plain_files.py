@@ -15,8 +15,8 @@ from peer.manifest import Manifest
 from peer.paths import covering_path, is_valid_name
 from peer.replica.directory import PlainFiles
 from peer.replica.objects import READ_ONLY, ObjectStore, StoredShare, Trashed
-from peer.storage.index import BLOCK_BYTES, FOLDER, Signature, is_file, link_target
 from peer.storage.plan import TargetEntry, target_entries
+from peer.storage.rows import BLOCK_BYTES, FOLDER, Signature, is_file, link_target
 from peer.storage.switch import walk
 from peer.storage.unsafe_paths import first_unsafe_path, iter_unsafe_paths
 from trimaran.system.entries import PROCESS_UMASK, Tree, make_folder, rename_over

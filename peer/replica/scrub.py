@@ -18,7 +18,7 @@ from typing import Final
 from peer.replica.inventory import Inventory
 from peer.replica.objects import StoredShare
 from peer.settings import Timings
-from peer.storage.index import Signature
+from peer.storage.rows import Signature
 from peer.storage.threads import Author, FileThreads, OnRead
 from trimaran.system.entries import link_status
 from trimaran.tasks import wait_for_event

@@ -14,7 +14,8 @@ from peer.replica.inventory import Inventory
 from peer.replica.objects import StoredShare
 from peer.session.engine import Engine
 from peer.sharing.copy_check import Content, DiscardedContent
-from peer.storage.index import ContentScope, FileStatus, Index, TrashRow, is_file
+from peer.storage.index import Index
+from peer.storage.rows import ContentScope, FileStatus, TrashRow, is_file
 from trimaran.reports import OnProgress
 from trimaran.version_cache import StoredVersion
 

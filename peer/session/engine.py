@@ -48,7 +48,8 @@ from peer.sharing.offers import Offers
 from peer.sharing.pending_edits import PendingEdits
 from peer.sharing.server import PieceServer
 from peer.storage.history import History
-from peer.storage.index import Index, TrashRow
+from peer.storage.index import Index
+from peer.storage.rows import TrashRow
 from peer.storage.store import Store
 from peer.storage.threads import FileThreads
 from peer.storage.trash import Trash

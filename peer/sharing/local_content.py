@@ -15,7 +15,7 @@ from dataclasses import dataclass
 
 from peer.home.records import GroupKey
 from peer.manifest import FileEntry
-from peer.storage.index import ContentLocation, FileStatus
+from peer.storage.rows import ContentLocation, FileStatus
 from peer.storage.store import Store
 from peer.swarm.messages import Holdings, HoldingsBody
 from peer.swarm.swarm import Swarms

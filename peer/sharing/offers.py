@@ -37,7 +37,7 @@ from peer.sharing.offer_table import (
     save_offered,
 )
 from peer.sharing.withdrawals import Withdrawals
-from peer.storage.index import ContentScope
+from peer.storage.rows import ContentScope
 from peer.storage.store import Store
 from peer.storage.withdrawn import WithdrawnContent
 from peer.supervision.supervisor import Supervisor

@@ -18,7 +18,7 @@ from contextlib import contextmanager, suppress
 from typing import Final
 
 from peer.home.records import GroupKey
-from peer.storage.index import ContentLocation, Signature
+from peer.storage.rows import ContentLocation, Signature
 from peer.storage.store import NO_RESOURCES, LastTree, Store, has_chunk
 from peer.swarm.messages import FileRef, Verified, VerifyBody
 from trimaran.chunks import ChunkListError

@@ -25,7 +25,7 @@ from cluster.client.errors import ApiProblem, TrackerError
 from peer.errors import is_outage, is_rejection, translated_errors
 from peer.home.records import GroupKey
 from peer.home.saved_setting import SavedSetting
-from peer.storage.index import Row
+from peer.storage.rows import Row
 from peer.storage.store import Store
 from peer.storage.withdrawn import WithdrawnContent
 from peer.supervision.supervisor import Supervisor

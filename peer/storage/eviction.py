@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from itertools import chain
 from typing import Final, NamedTuple
 
-from peer.storage.index import FileKey, TrashRow
+from peer.storage.rows import FileKey, TrashRow
 
 # The most entries besides those of `KeptVersion`s. This bounds the time and memory that a collection takes.
 ENTRIES_MAX: Final = 100_000

@@ -40,7 +40,7 @@ from peer.home.records import GroupKey
 from peer.manifest import FileEntry
 from peer.storage.chunk_store import chunk_name
 from peer.storage.eviction import ENTRIES_MAX, EvictionPlan, KeptVersion, Limits, unabsorbable_rows
-from peer.storage.index import ContentLocation, FileStatus, LocationsByHash, TrashReason, TrashRow, disk_bytes
+from peer.storage.rows import ContentLocation, FileStatus, LocationsByHash, TrashReason, TrashRow, disk_bytes
 from peer.storage.staging import SYNC_EACH_MAX
 from peer.storage.store import LastTree, Store
 from peer.storage.threads import OnRead

@@ -32,15 +32,7 @@ from peer.paths import METADATA_FOLDER, PART_BYTES_MAX, base_name, storable_name
 from peer.storage import sqlite_files
 from peer.storage.access_rules import AccessRules, delete_saved_access
 from peer.storage.disk_errors import unless_unsupported
-from peer.storage.index import (
-    ContentScope,
-    FileStatus,
-    Row,
-    Signature,
-    TrashReason,
-    TrashRow,
-    is_file,
-)
+from peer.storage.rows import ContentScope, FileStatus, Row, Signature, TrashReason, TrashRow, is_file
 from peer.storage.store import Store
 from trimaran.chunks import ChunkList, ChunkListError, buffer_for
 from trimaran.system import paths as system_paths

@@ -43,7 +43,7 @@ from peer.paths import (
 from peer.patterns import DEFAULT_IGNORES, Patterns
 from peer.storage import sqlite_files
 from peer.storage.ignores import IGNORED, Ignores, deciding_rule
-from peer.storage.index import Signature
+from peer.storage.rows import Signature
 from peer.storage.secret_files import (
     ENCRYPTED_SUFFIX,
     has_key_suffix,

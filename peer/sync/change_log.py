@@ -18,8 +18,8 @@ from typing import Final
 
 from peer.home.records import PathIssue, WorkingCopy
 from peer.paths import conflict_original_path
-from peer.storage.index import RowChanges, TrashReason
 from peer.storage.plan import Plan, Policy
+from peer.storage.rows import RowChanges, TrashReason
 from peer.storage.updates.updater import Outcome
 from trimaran.formatting import format_count
 

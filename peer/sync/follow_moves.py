@@ -16,8 +16,9 @@ from peer.home.records import FolderConfig, PathIssue, WorkingCopy
 from peer.paths import base_name, outermost_paths, parent_of, with_ancestors
 from peer.storage import sqlite_files
 from peer.storage.access_rules import AccessRules
-from peer.storage.index import Index, Row, RowChanges, Signature
+from peer.storage.index import Index
 from peer.storage.plan import FOLDER_ROW, Plan, has_same_content
+from peer.storage.rows import Row, RowChanges, Signature
 from peer.storage.updates.inspection import DiskInspector
 from peer.sync.change_log import log_paths, subject_of
 from peer.sync.planning import next_version

@@ -23,8 +23,8 @@ from peer.manifest import Manifest
 from peer.paths import outermost_paths, path_in_share
 from peer.sharing.fetcher import FetchRequest
 from peer.sharing.offers import Offers
-from peer.storage.index import ContentScope, Row, RowChanges, TrashReason
 from peer.storage.plan import FOLDER_ROW, Selector, TargetEntry, target_entries
+from peer.storage.rows import ContentScope, Row, RowChanges, TrashReason
 from peer.storage.store import Store
 from peer.storage.tree_walk import ScannedFile, scan
 from peer.sync.planning.situation import Adopt, Rewind, Situation

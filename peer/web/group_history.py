@@ -18,7 +18,7 @@ from peer.paths import conflict_original_path, covering_path, path_in_share
 from peer.rpc import offline
 from peer.rpc.host import Host
 from peer.rpc.shares import history, restore, versions
-from peer.storage.index import TrashReason, TrashRow
+from peer.storage.rows import TrashReason, TrashRow
 from trimaran.errors import TrimaranError
 from trimaran.formatting import format_user
 

@@ -15,8 +15,9 @@ from peer.home.records import GroupKey, Selection, StagingRecord, WorkingCopy
 from peer.home.state_db import StateDatabase
 from peer.paths import staging_name
 from peer.storage.history import History
-from peer.storage.index import Index, TrashRow
+from peer.storage.index import Index
 from peer.storage.plan import Plan, Policy, Selector, make_plan, pair_moves, target_entries
+from peer.storage.rows import TrashRow
 from peer.storage.staging import Staging
 from peer.storage.store import Store
 from peer.storage.trash import Trash, location

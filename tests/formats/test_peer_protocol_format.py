@@ -15,7 +15,7 @@ from cluster.api.tokens import _TokenPayload
 from peer.download.driver import RetryAfter
 from peer.home.records import WorkingCopy
 from peer.sharing.fetcher import _lists_decoder
-from peer.storage.index import Row, Signature
+from peer.storage.rows import Row, Signature
 from peer.swarm import messages as m
 from peer.swarm.pieces import read_lists, read_piece, unpack
 

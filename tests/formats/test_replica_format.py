@@ -83,7 +83,7 @@ def test_a_version_is_exported_from_the_golden_replica(golden: Path, tmp_path: P
     assert (record.object_count, record.unevictable) == (3, {MANIFEST.files[0].file_hash})
     assert (record.plain.name, record.plain.manifest_id) == ("plans", MANIFEST.id)
 
-    export_version(folder, "plans", number=2, file_id=None, output=output)
+    export_version(folder, "plans@2", file_id=None, output=output)
     assert {path: (output / path).read_bytes() for path in SMALL_FILES} == SMALL_FILES
     assert os.access(output / "bin/run", os.X_OK)
     assert (output / "bin/run").stat().st_mtime_ns == MTIME_NS
@@ -103,7 +103,7 @@ def test_a_replica_of_another_format_is_rejected_and_left_unchanged(
     (folder / ".trimaran/replica").write_text(marker)
     before = archive(folder)
     with pytest.raises(UsageError, match=message):
-        export_version(folder, "plans", number=2, file_id=None, output=tmp_path / "output")
+        export_version(folder, "plans@2", file_id=None, output=tmp_path / "output")
     with pytest.raises(UsageError, match=message):
         take_ownership(folder, GROUP, PEER_ID)
     assert archive(folder) == before

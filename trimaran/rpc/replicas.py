@@ -61,7 +61,7 @@ class Replicas(RpcNamespace):
     def export(
         self, folder: AnyPath, name: str, output: AnyPath, *, file_id: int | None = None
     ) -> r.ReplicaVersion:
-        """Copy NAME or NAME@N from a replica's folder to the new path `output`, without its home or a tracker.
+        """Copy NAME, NAME@N, NAME@TAG or NAME@HASH from a replica's folder to the new path `output`, without its home or a tracker.
 
         `file_id` selects among shares with the same name. Raises `IntegrityError` if files are missing or corrupt,
         after copying the others.

@@ -19,7 +19,7 @@ from peer.manifest import Entry, FileEntry, Manifest, Page
 from peer.paths import temporary_name
 from peer.session.engine import Engine
 from peer.sharing.gone import GONE, ContentGoneError
-from peer.storage.index import FileStatus, Signature
+from peer.storage.rows import FileStatus, Signature
 from peer.storage.store import Store
 from peer.storage.trash import Origin, Trash, as_snapshot
 from trimaran.errors import (

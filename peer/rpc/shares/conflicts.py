@@ -13,7 +13,7 @@ from peer.home.holds import GIT_IGNORED, SECRET
 from peer.paths import conflict_original_path, path_in_share, permanent_copy_paths
 from peer.rpc.host import Host
 from peer.rpc.shares.new_paths import check_new_path
-from peer.storage.index import Signature
+from peer.storage.rows import Signature
 from peer.storage.trash import Trash
 from peer.sync.change_log import subject_of
 from peer.sync.privacy.databases import allow_database_copies, is_shared

@@ -17,8 +17,8 @@ from peer.manifest import Manifest
 from peer.paths import base_name, path_in_share
 from peer.session.engine import Engine
 from peer.sharing.copy_check import Content, DiscardedContent
-from peer.storage.index import ContentScope, is_file
 from peer.storage.plan import Selector
+from peer.storage.rows import ContentScope, is_file
 from peer.sync.state.live_copy import LiveCopy
 from trimaran.errors import ConflictError, TrimaranError, usage_error
 from trimaran.reports import OnProgress

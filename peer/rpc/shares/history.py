@@ -23,7 +23,7 @@ from peer.rpc.shares.gone_versions import mark_gone
 from peer.rpc.shares.references import resolve_reference, tags_of, unix_time
 from peer.rpc.shares.versions import differences, read_history
 from peer.session.engine import Engine
-from peer.storage.index import FileStatus
+from peer.storage.rows import FileStatus
 from state_machine import limits
 from state_machine.schema.timestamps import rfc3339
 from trimaran import reports as r

@@ -71,6 +71,10 @@ async def check_tag(host: Host, tag: str) -> None:
 
 def unknown_tag(head: t.FileView, tag: str) -> NotFoundError:
     known = f"Its tags are {format_names(list(reversed(head.tags)))}." if head.tags else "It has no tags."
+    if tag in head.tagged_by:
+        known = (
+            f"Its version was withdrawn. The name stays reserved until it is set again or deleted. {known}"
+        )
     return NotFoundError(
         f"{head.group}/{head.name} has no tag {tag}.",
         code="no-such-tag",

@@ -57,10 +57,11 @@ async def delete_tag(host: Host, shared: str, tag: str) -> r.TagResult:
     group, typed = parse_shared_name(shared)
     name, number = await resolve_reference(host, group, typed)
     head = (await host.read(t.ShowFile(group, name))).file
-    if tag not in head.tags:
+    if tag not in head.tagged_by:
         raise unknown_tag(head, tag)
-    version = (await host.read(t.ShowFile(group, name, version=number or head.tags[tag]))).file
-    return await _change(host, version, tag, 0, version.version)
+    number = number or head.tags.get(tag, 0)  # 0 if only the name is left of the tag.
+    version = (await host.read(t.ShowFile(group, name, version=number))).file if number else head
+    return await _change(host, version, tag, 0, number)
 
 
 @handles(Client.tags)

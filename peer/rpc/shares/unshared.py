@@ -21,7 +21,7 @@ from peer.patterns import DEFAULT_IGNORES, Patterns
 from peer.rpc.folders import default_parent
 from peer.rpc.host import Host
 from peer.session.engine import Engine
-from peer.storage.index import FileStatus
+from peer.storage.rows import FileStatus
 from peer.sync.planning.situation import Presence
 from peer.sync.state.live_copy import LiveCopy
 from peer.sync.state.local_state import Observation

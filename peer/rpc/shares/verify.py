@@ -17,8 +17,8 @@ from peer.paths import covering_path, parent_of, with_ancestors
 from peer.rpc.host import Host, handles
 from peer.rpc.shares.references import resolve_reference
 from peer.session.engine import Engine
-from peer.storage.index import FOLDER, FileStatus
 from peer.storage.plan import Selector, TargetEntry, target_entries
+from peer.storage.rows import FOLDER, FileStatus
 from peer.storage.threads import OnRead
 from peer.storage.tree_check import Difference, TreeCheck
 from peer.sync.privacy.scan_options import saved_scan_options

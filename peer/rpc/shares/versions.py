@@ -17,7 +17,7 @@ from peer.rpc.shares.files import show_file
 from peer.rpc.shares.new_paths import check_neighbours
 from peer.rpc.shares.references import resolve_reference
 from peer.storage.ignores import is_rule_file
-from peer.storage.index import TrashRow
+from peer.storage.rows import TrashRow
 from peer.storage.trash import ID_CHARS, Trash, location, may_hold_links
 from peer.storage.unsafe_paths import first_unsafe_new_path, has_unsafe_name
 from peer.sync.change_log import log_paths

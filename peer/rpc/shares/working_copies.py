@@ -13,7 +13,8 @@ from typing import Final, Literal
 from peer.home.records import GetRequest, WorkingCopy
 from peer.paths import with_ancestors
 from peer.rpc.host import Host
-from peer.storage.index import FileStatus, Index
+from peer.storage.index import Index
+from peer.storage.rows import FileStatus
 from peer.storage.unsafe_paths import first_unsafe_path
 from peer.sync.planning.situation import Get, Presence
 from peer.sync.state.live_copy import LiveCopy

@@ -16,15 +16,8 @@ from peer.paths import (
 )
 from peer.storage import sqlite_files
 from peer.storage.disk_errors import FATAL_ERRORS
-from peer.storage.index import (
-    FOLDER,
-    FileStatus,
-    Row,
-    Signature,
-    is_file,
-    link_content,
-)
 from peer.storage.plan import OTHER, DiskEntry, PathStep, TargetEntry
+from peer.storage.rows import FOLDER, FileStatus, Row, Signature, is_file, link_content
 from peer.storage.store import Store
 from peer.storage.threads import OnRead
 from trimaran.system.entries import (

@@ -17,16 +17,8 @@ from peer.paths import (
 )
 from peer.storage.access_rules import AccessRules
 from peer.storage.disk_errors import FATAL_ERRORS, NOT_FOUND_ERRORS
-from peer.storage.index import (
-    NEW_TREE,
-    FileStatus,
-    Row,
-    RowChanges,
-    Signature,
-    TrashReason,
-    TrashRow,
-)
 from peer.storage.plan import FOLDER_ROW
+from peer.storage.rows import NEW_TREE, FileStatus, Row, RowChanges, Signature, TrashReason, TrashRow
 from peer.storage.store import Store
 from peer.storage.trash import (
     as_local_change,

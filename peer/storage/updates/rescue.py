@@ -20,11 +20,7 @@ from peer.paths import (
 )
 from peer.storage.access_rules import AccessRules
 from peer.storage.disk_errors import FATAL_ERRORS
-from peer.storage.index import (
-    NEW_TREE,
-    Signature,
-    TrashRow,
-)
+from peer.storage.rows import NEW_TREE, Signature, TrashRow
 from peer.storage.store import Store
 from peer.storage.switch import walk
 from peer.storage.trash import (

@@ -45,7 +45,8 @@ from peer.patterns import DEFAULT_IGNORES, Patterns
 from peer.storage import sqlite_files
 from peer.storage.access_rules import AccessRules, set_file_access
 from peer.storage.disk_errors import FATAL_ERRORS, unless_unsupported
-from peer.storage.index import (
+from peer.storage.plan import FOLDER_ROW, DiskEntry, PathStep, Plan, Policy, TargetEntry
+from peer.storage.rows import (
     NEW_TREE,
     ContentScope,
     FileStatus,
@@ -55,7 +56,6 @@ from peer.storage.index import (
     TrashReason,
     TrashRow,
 )
-from peer.storage.plan import FOLDER_ROW, DiskEntry, PathStep, Plan, Policy, TargetEntry
 from peer.storage.staging import SYNC_EACH_MAX, Staging
 from peer.storage.store import Store
 from peer.storage.switch import cannot_switch, link_tree, switch

@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from msgspec.structs import replace
 
 from peer.home.records import FolderConfig
-from peer.storage.index import ContentScope, TrashRow
 from peer.storage.plan import Policy, Selector, make_plan
+from peer.storage.rows import ContentScope, TrashRow
 from peer.storage.store import Store
 from peer.storage.trash import Trash
 from peer.storage.updates.inspection import DiskInspector

@@ -15,8 +15,8 @@ from msgspec.structs import replace
 from peer.home.records import Selection, WorkingCopy
 from peer.manifest import FileEntry, Manifest
 from peer.paths import covering_path
-from peer.storage.index import TrashReason
 from peer.storage.plan import Selector, target_entries
+from peer.storage.rows import TrashReason
 from peer.storage.trash import location
 from peer.storage.tree_check import TreeCheck
 from peer.sync.receive.job import UpdateResult

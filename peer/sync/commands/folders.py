@@ -18,8 +18,8 @@ from peer.home.records import NOT_PUBLISHING, FolderConfig, GroupKey, WorkingCop
 from peer.paths import METADATA_FOLDER, is_housekeeping, may_overlap
 from peer.patterns import Patterns
 from peer.storage import sqlite_files
-from peer.storage.index import FOLDER
 from peer.storage.plan import Selector
+from peer.storage.rows import FOLDER
 from peer.storage.store import Store
 from peer.storage.switch import cannot_switch
 from peer.storage.trash import Trash

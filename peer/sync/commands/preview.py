@@ -18,8 +18,8 @@ from peer.home.holds import GIT_IGNORED, GIT_TREE
 from peer.home.records import FolderConfig, Selection, WorkingCopy
 from peer.manifest import FileEntry, Manifest
 from peer.paths import PathsWhere, path_in_share, with_ancestors
-from peer.storage.index import ContentScope, FileStatus, Row
 from peer.storage.plan import FOLDER_ROW, Selector
+from peer.storage.rows import ContentScope, FileStatus, Row
 from peer.storage.store import Store, open_in_copy
 from peer.storage.threads import OnRead
 from peer.storage.tree_walk import Scan, ScannedFile, ScanOptions, scan

@@ -19,7 +19,7 @@ from collections.abc import Collection, Mapping
 
 from peer.home.records import NO_WRITE_ACCESS, NOT_PUBLISHING
 from peer.paths import with_ancestors
-from peer.storage.index import Row
+from peer.storage.rows import Row
 from peer.sync.planning.deletions import Fingerprint, pair_moved
 from peer.sync.planning.moves import destination_of, detect_moves
 from peer.sync.planning.situation import Presence, Review, Situation

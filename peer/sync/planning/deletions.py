@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 
 from peer.manifest import Entry, FileEntry, FolderEntry, Manifest
 from peer.paths import base_name, parent_of
-from peer.storage.index import Row
+from peer.storage.rows import Row
 from peer.sync.planning.losses import WINDOW_MINUTES
 
 

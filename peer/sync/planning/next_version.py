@@ -34,8 +34,8 @@ from peer.paths import (
     path_in_share,
     with_ancestors,
 )
-from peer.storage.index import FOLDER, ContentScope, FileStatus, Row, RowChanges, Signature, TreeEntry
 from peer.storage.plan import FOLDER_ROW, Selector, TargetEntry, has_same_content
+from peer.storage.rows import FOLDER, ContentScope, FileStatus, Row, RowChanges, Signature, TreeEntry
 from peer.sync.planning.divergence import origin_stamp
 from peer.sync.planning.moves import Moves, destination_of
 

@@ -9,7 +9,7 @@ from typing import Final
 from peer.home.holds import ALLOWED, EARLIER, SECRET, Hold
 from peer.home.records import WorkingCopy
 from peer.paths import base_name, path_in_share
-from peer.storage.index import Row
+from peer.storage.rows import Row
 from peer.storage.secret_files import name_reason
 from peer.sync.privacy.ledger import Ledger, derived_hold, has_path_expired, size_mark
 from trimaran.system.entries import link_status

@@ -9,7 +9,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from peer.home.records import WorkingCopy
-from peer.storage.index import ContentScope, Row
+from peer.storage.rows import ContentScope, Row
 from peer.storage.secret_files import ENCRYPTED_SUFFIX
 from peer.sync.state.live_copy import LiveCopy
 from trimaran.system.entries import link_status

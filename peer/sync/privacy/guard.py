@@ -12,7 +12,7 @@ from peer.home.records import PathIssue
 from peer.manifest import Manifest
 from peer.paths import path_in_share
 from peer.sharing.withdrawals import Withdrawals
-from peer.storage.index import Row
+from peer.storage.rows import Row
 from peer.storage.store import Store
 from peer.storage.tree_walk import ScanOptions
 from peer.storage.withdrawn import WithdrawnContent

@@ -33,8 +33,8 @@ from peer.paths import (
 from peer.patterns import Patterns, compile_ignore_file
 from peer.storage import git_trees
 from peer.storage.git_trees import GitChoices
-from peer.storage.index import ContentScope, Row, Signature
 from peer.storage.plan import FOLDER_ROW
+from peer.storage.rows import ContentScope, Row, Signature
 from peer.storage.secret_files import name_reason
 from peer.storage.tree_walk import Scan, ScannedFile, ScanOptions
 from peer.sync.privacy.former_rules import with_rules

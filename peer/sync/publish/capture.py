@@ -24,7 +24,7 @@ from peer.manifest import FileEntry, Manifest
 from peer.sharing.offer_table import OfferState, load_offered
 from peer.storage.eviction import ENTRIES_MAX
 from peer.storage.history import BATCH_FILES, History, Missed, VersionToKeep
-from peer.storage.index import ContentLocation, FileStatus, Row, RowChanges, Signature, TrashRow, disk_bytes
+from peer.storage.rows import ContentLocation, FileStatus, Row, RowChanges, Signature, TrashRow, disk_bytes
 from peer.storage.store import Store
 from peer.storage.threads import Author, FileThreads, OnRead
 from peer.storage.trash import Origin, as_snapshot
@@ -172,10 +172,9 @@ class Capturer:
         """Take snapshots, and pause for transfers, which compete for the processor and the disk. Blocks."""
         count.size_bytes, unpaused_bytes = _size_of(rows), 0
         is_large = count.size_bytes + len(rows) * _FILE_COST_BYTES > FOREGROUND_BYTES_MAX
-        expected_at = time.monotonic() if is_large else 0.0
 
         def is_busy() -> bool:
-            return time.monotonic() - max(self._store.last_read_at, expected_at) < BUSY_SECONDS
+            return time.monotonic() - self._store.last_read_at < BUSY_SECONDS
 
         def pause(size_bytes: int) -> None:
             nonlocal unpaused_bytes, pause_seconds_max
@@ -185,13 +184,13 @@ class Capturer:
                 unpaused_bytes, pause_seconds_max = 0, pause_seconds_max - PAUSE_SECONDS
                 time.sleep(PAUSE_SECONDS)
 
-        # Even preparing a large copy would delay the receivers that are about to begin.
+        # Even preparing a large copy would delay the receivers, whose first requests arrive within one pause.
         for _ in range(int(COMMAND_PAUSE_SECONDS_MAX / PAUSE_SECONDS)) if is_large else ():
-            if not is_busy():
-                break
             on_read(0)
             pause_seconds_max -= PAUSE_SECONDS
             time.sleep(PAUSE_SECONDS)
+            if not is_busy():
+                break
         return self._history.capture(rows, pause) if rows else Missed([], [])
 
     async def _run_counted[T](

@@ -14,8 +14,8 @@ from peer.home.records import FolderConfig, PendingPublish, WorkingCopy
 from peer.manifest import BusyPath, Manifest
 from peer.paths import conflict_label, outermost_paths, path_in_share
 from peer.settings import Timings
-from peer.storage.index import RowChanges
 from peer.storage.plan import Selector, target_entries
+from peer.storage.rows import RowChanges
 from peer.storage.store import Store
 from peer.sync.follow_moves import local_moves
 from peer.sync.planning import next_version

@@ -14,8 +14,8 @@ from peer.errors import translated_errors
 from peer.home.holds import EARLIER, EARLIER_CHANGE, QUESTION_CODES, Hold
 from peer.home.records import NO_WRITE_ACCESS, NOT_PUBLISHING
 from peer.paths import path_in_share
-from peer.storage.index import Row
 from peer.storage.plan import FOLDER_ROW
+from peer.storage.rows import Row
 from peer.storage.store import Store
 from peer.storage.tree_walk import ScannedFile, ScanOptions
 from peer.sync.change_log import log_paths, subject_of

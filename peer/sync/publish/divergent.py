@@ -16,8 +16,9 @@ from peer.manifest import Manifest
 from peer.paths import covering_path
 from peer.sharing.offer_rules import hashes_missing_from, hashes_only_in
 from peer.sharing.offers import Offers
-from peer.storage.index import ContentScope, Index
+from peer.storage.index import Index
 from peer.storage.plan import Selector
+from peer.storage.rows import ContentScope
 from peer.storage.store import Store
 from peer.storage.withdrawn import WithdrawnContent
 from peer.sync import errors

@@ -16,8 +16,8 @@ from peer.home.records import FolderConfig, WorkingCopy
 from peer.manifest import BusyPath, Kind, Manifest, ManifestError
 from peer.paths import outermost_paths
 from peer.storage.hasher import Hasher
-from peer.storage.index import ContentScope, FileStatus, Row, RowChanges
 from peer.storage.plan import FOLDER_ROW
+from peer.storage.rows import ContentScope, FileStatus, Row, RowChanges
 from peer.storage.store import Store
 from peer.storage.threads import FileThreads
 from peer.storage.tree_walk import Scan, ScannedFile, ScanOptions, raise_for_issues

@@ -23,7 +23,7 @@ from peer.home.records import FolderConfig, HeldChange, LossyVersion, PublishedL
 from peer.manifest import Entry, Manifest
 from peer.paths import covering_path, outermost_paths, parent_of, path_in_share, with_ancestors
 from peer.sharing.offers import Offers
-from peer.storage.index import Row, RowChanges
+from peer.storage.rows import Row, RowChanges
 from peer.storage.store import Store
 from peer.sync.planning.deletions import recent_successors
 from peer.sync.planning.losses import (

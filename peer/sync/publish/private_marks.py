@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from peer.home.records import WorkingCopy
 from peer.manifest import Entry, FileEntry, Manifest
 from peer.paths import conflict_original_path, parent_of, path_in_share
-from peer.storage.index import RowChanges
+from peer.storage.rows import RowChanges
 from peer.storage.updates.file_modes import stores_executable_bit
 from trimaran.system.entries import PROCESS_UMASK, path_status
 

@@ -22,8 +22,8 @@ from peer.home.records import PendingPublish, WorkingCopy
 from peer.manifest import Manifest
 from peer.sharing.offers import Offers
 from peer.sharing.publish import publish_manifest
-from peer.storage.index import FileStatus, Row, RowChanges
 from peer.storage.plan import target_entries
+from peer.storage.rows import FileStatus, Row, RowChanges
 from peer.storage.staging import sync_new_files
 from peer.storage.store import Store
 from peer.sync import errors

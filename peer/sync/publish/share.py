@@ -23,8 +23,8 @@ from peer.home.records import FolderConfig, PendingPublish, Selection, ShareRequ
 from peer.manifest import Manifest
 from peer.paths import conflict_original_path, outermost_paths, path_in_share
 from peer.sharing.offers import Offers
-from peer.storage.index import RowChanges
 from peer.storage.plan import FOLDER_ROW, Selector
+from peer.storage.rows import RowChanges
 from peer.storage.store import Store
 from peer.storage.threads import FileThreads, OnRead
 from peer.storage.tree_walk import Scan, ScanOptions, raise_for_issues, scan

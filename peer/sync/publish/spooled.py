@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from itertools import count
 from pathlib import Path
 
-from peer.storage.index import ContentScope
+from peer.storage.rows import ContentScope
 from peer.storage.store import Store
 from peer.storage.trash import Trash
 from peer.sync.state import transitions

@@ -186,7 +186,7 @@ class TaggedVersions:
         """Whether this device has all of a version that its user has tagged, and so can take over from a replica."""
         if head is None or not offer.is_whole or is_key_user(self._agent.user):
             return False
-        own = {head.tags[tag] for tag, user in head.tagged_by.items() if user == self._agent.user}
+        own = {number for tag, number in head.tags.items() if head.tagged_by[tag] == self._agent.user}
         return any(version.version in own for version in offer.versions)
 
     async def _check(self, offers: list[OfferedManifest]) -> None:

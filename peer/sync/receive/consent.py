@@ -21,8 +21,8 @@ from peer.errors import ConsentError
 from peer.home.records import WorkingCopy
 from peer.manifest import Manifest
 from peer.paths import is_housekeeping, path_in_share
-from peer.storage.index import ContentScope, Row, TrashReason
 from peer.storage.plan import Plan, Policy
+from peer.storage.rows import ContentScope, Row, TrashReason
 from peer.storage.unsafe_paths import iter_unsafe_paths
 from peer.sync import errors
 from peer.sync.planning.next_version import Tree

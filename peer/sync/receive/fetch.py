@@ -15,8 +15,8 @@ from peer.manifest import Manifest
 from peer.paths import path_in_share
 from peer.sharing.gone import GONE, ContentGoneError
 from peer.sharing.offers import Offers
-from peer.storage.index import ContentScope, disk_bytes
 from peer.storage.plan import Policy
+from peer.storage.rows import ContentScope, disk_bytes
 from peer.storage.staging import allocated_bytes
 from peer.storage.store import Store
 from peer.sync.receive.job import UpdateJob, Work, unplaced_content

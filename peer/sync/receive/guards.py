@@ -30,8 +30,8 @@ from peer.paths import (
 )
 from peer.patterns import Patterns
 from peer.storage import sqlite_files
-from peer.storage.index import ContentScope, Row
 from peer.storage.plan import Plan, Policy, Selector, has_same_content
+from peer.storage.rows import ContentScope, Row
 from peer.storage.secret_files import ENCRYPTED_SUFFIX, secret_folder_markers
 from peer.storage.store import Store
 from peer.storage.unsafe_paths import git_markers_above, iter_unsafe_paths

@@ -12,8 +12,8 @@ from peer.download.download import Download
 from peer.home.records import FolderConfig, GetRequest, PathIssue, Selection, WorkingCopy
 from peer.manifest import FileEntry
 from peer.paths import covering_path
-from peer.storage.index import Row, TrashRow
 from peer.storage.plan import Plan, Policy, TargetEntry
+from peer.storage.rows import Row, TrashRow
 from peer.sync.change_log import subject_of
 from peer.sync.state.live_copy import LiveCopy
 from peer.version_fates import may_reuse_files

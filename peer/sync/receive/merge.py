@@ -31,7 +31,6 @@ from peer.paths import (
 from peer.storage import sqlite_files
 from peer.storage.access_rules import AccessRules
 from peer.storage.ignores import is_rule_file
-from peer.storage.index import ContentScope, FileStatus, Row, TrashReason
 from peer.storage.plan import (
     LocalChanges,
     Plan,
@@ -44,6 +43,7 @@ from peer.storage.plan import (
     target_entries,
     without_unstorable,
 )
+from peer.storage.rows import ContentScope, FileStatus, Row, TrashReason
 from peer.storage.store import Store
 from peer.storage.switch import cannot_switch
 from peer.storage.threads import OnRead

@@ -19,8 +19,8 @@ from peer.paths import conflict_original_path
 from peer.sharing.gone import ContentGoneError
 from peer.sharing.offers import Offers
 from peer.storage import sqlite_files
-from peer.storage.index import TrashReason, disk_bytes
 from peer.storage.plan import PathStep, Plan, Policy
+from peer.storage.rows import TrashReason, disk_bytes
 from peer.storage.staging import allocated_bytes
 from peer.storage.store import Store
 from peer.storage.threads import FileThreads, OnRead

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from peer.home.records import NO_WRITE_ACCESS, GroupKey, WorkingCopy
 from peer.paths import path_in_share
 from peer.sharing.offers import Offers
-from peer.storage.index import ContentScope, FileStatus, Row
+from peer.storage.rows import ContentScope, FileStatus, Row
 from peer.storage.store import Store, open_in_copy
 from peer.storage.tree_walk import ScannedFile
 from peer.sync.planning.situation import Presence, Share

@@ -33,8 +33,9 @@ from peer.paths import (
 from peer.storage import sqlite_files
 from peer.storage.hasher import ctime_to_record
 from peer.storage.ignores import IGNORED, is_rule_file
-from peer.storage.index import ContentScope, FileStatus, Index, Row, Signature
+from peer.storage.index import Index
 from peer.storage.plan import FOLDER_ROW, Selector
+from peer.storage.rows import ContentScope, FileStatus, Row, Signature
 from peer.storage.store import NO_RESOURCES, Store, open_in_copy
 from peer.storage.threads import OnRead
 from peer.storage.tree_walk import MOUNT_POINT, UNCHANGED_FILE, Scan, ScannedFile, scan

@@ -10,8 +10,8 @@ from msgspec.structs import replace
 from peer.home.records import WorkingCopy
 from peer.paths import covering_path, path_in_share
 from peer.patterns import Patterns
-from peer.storage.index import Row
 from peer.storage.plan import FOLDER_ROW, Selector
+from peer.storage.rows import Row
 from peer.storage.store import Store
 from peer.storage.tree_walk import Scan, ScannedFile, ScanOptions, scan
 from peer.storage.updates.file_modes import stores_executable_bit

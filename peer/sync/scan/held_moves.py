@@ -14,7 +14,7 @@ from typing import Final
 
 from peer.home.records import PathIssue
 from peer.paths import base_name, is_utf8, outermost_paths, parent_of, path_in_share, with_ancestors
-from peer.storage.index import Row, Signature
+from peer.storage.rows import Row, Signature
 from peer.storage.tree_walk import MOUNT_POINT, encodable
 from peer.sync.state.local_state import Observation
 from trimaran.system.entries import birth_time_ns, link_status, list_folder

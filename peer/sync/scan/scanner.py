@@ -22,7 +22,8 @@ from peer.paths import outermost_paths, parent_of
 from peer.settings import Timings
 from peer.sharing.offers import Offers
 from peer.storage.ignores import is_rule_file
-from peer.storage.index import Index, Row
+from peer.storage.index import Index
+from peer.storage.rows import Row
 from peer.storage.store import Store
 from peer.storage.threads import Author, FileThreads, OnRead
 from peer.storage.tree_walk import LOCKED

@@ -27,8 +27,8 @@ from peer.download.downloads import Downloads
 from peer.home.records import FolderConfig, GroupKey, PathIssue, ShareRequest, WorkingCopy
 from peer.paths import may_overlap, path_in_share
 from peer.sharing.offers import Offers
-from peer.storage.index import Row
 from peer.storage.plan import Selector
+from peer.storage.rows import Row
 from peer.storage.store import Store
 from peer.sync import errors
 from peer.sync.planning.situation import DiskState, Presence

@@ -18,7 +18,7 @@ from peer.home.holds import Holds
 from peer.home.records import PathIssue
 from peer.paths import covering_path, with_ancestors
 from peer.storage.ignores import is_rule_file
-from peer.storage.index import Row, RowChanges, Signature
+from peer.storage.rows import Row, RowChanges, Signature
 from peer.storage.tree_walk import ScannedFile
 from peer.sync.planning.situation import DiskState, Presence
 from trimaran.tasks import assert_on_event_loop

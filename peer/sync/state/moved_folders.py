@@ -11,7 +11,8 @@ from typing import Final
 
 from peer.home.records import FolderConfig, WorkingCopy
 from peer.paths import is_utf8, path_in_share
-from peer.storage.index import Index, Signature
+from peer.storage.index import Index
+from peer.storage.rows import Signature
 from trimaran.system.entries import link_status, scan_folder
 
 SEARCHED_ENTRIES_MAX: Final = 1000  # In each directory.

@@ -22,7 +22,8 @@ from msgspec.structs import replace
 
 from peer.home.records import FolderConfig, WorkingCopy
 from peer.paths import METADATA_FOLDER, is_housekeeping, path_in_share
-from peer.storage.index import Index, Signature
+from peer.storage.index import Index
+from peer.storage.rows import Signature
 from peer.storage.store import Store
 from peer.storage.updates.file_modes import stores_executable_bit
 from peer.sync.state import installations, metadata, transitions

@@ -13,7 +13,7 @@ from pathlib import Path
 from peer.home.records import WorkingCopy
 from peer.paths import conflict_copy_paths, conflict_label
 from peer.storage import sqlite_files
-from peer.storage.index import TrashRow
+from peer.storage.rows import TrashRow
 from peer.storage.store import Store
 from peer.storage.trash import Trash
 from peer.storage.unsafe_paths import reject_homes

@@ -69,7 +69,7 @@ def file_view(state: State, group: str, name: str, row: File) -> FileView:
         modified_revision=row.modified_revision,
         evicted_until=rfc3339(row.evicted_until_ms) if row.evicted_until_ms else None,
         tags={tag.name: tag.number for tag in row.live_tags},
-        tagged_by={tag.name: tag.set_by for tag in row.live_tags},
+        tagged_by={tag.name: tag.set_by for tag in row.tags},
         restored_tags=[tag.name for tag in row.live_tags if tag.revision < state.timelines.era_revision],
     )
 

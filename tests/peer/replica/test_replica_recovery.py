@@ -22,6 +22,8 @@ from testkit.waiting import eventually, until
 async def test_every_version_is_exported_from_a_copy_of_the_directory(crew: Crew) -> None:
     folder = await crew.add_replica("ben")
     first, second = await crew.share_two_versions()
+    tagged = await crew["ana"].tag("boats/model@1", "stable")
+    await eventually(lambda: crew["ben"].replicas.versions(folder), lambda versions: versions[0].tags)
     await crew["ben"].stop()
     backup, replicas = shutil.copytree(folder, crew.directory / "backup"), crew["ana"].replicas
     await crew["ana"].call(lambda client: client.groups.delete("boats"))
@@ -33,6 +35,9 @@ async def test_every_version_is_exported_from_a_copy_of_the_directory(crew: Crew
     await replicas.export(backup, "model@1", crew.directory / "first")
     await replicas.export(backup, "model", crew.directory / "second")
     assert (read(crew.directory / "first"), read(crew.directory / "second")) == (first, second)
+    for suffix in ("stable", tagged.manifest_id):
+        await replicas.export(backup, f"model@{suffix}", crew.directory / suffix)
+        assert read(crew.directory / suffix) == first
     await fails("target-exists", replicas.export(backup, "model", crew.directory / "first"))
     await fails("not-found", replicas.export(backup, "model@3", crew.directory / "third"))
 

@@ -18,8 +18,8 @@ from msgspec.structs import replace
 
 from peer.home.records import GroupKey
 from peer.storage.history import History
-from peer.storage.index import ContentScope, TrashReason, TrashRow
 from peer.storage.plan import Policy
+from peer.storage.rows import ContentScope, TrashReason, TrashRow
 from peer.storage.trash import TRASH, Origin, Trash, as_snapshot
 from testkit.files import write
 from testkit.peers.manifests import Shared, write_content

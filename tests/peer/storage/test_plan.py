@@ -14,7 +14,6 @@ from peer.paths import (
     conflict_original_path,
     with_ancestors,
 )
-from peer.storage.index import FOLDER, Row, Signature, TrashReason
 from peer.storage.plan import (
     OTHER,
     DiskEntry,
@@ -26,6 +25,7 @@ from peer.storage.plan import (
     make_plan,
     target_entries,
 )
+from peer.storage.rows import FOLDER, Row, Signature, TrashReason
 from peer.storage.unsafe_paths import first_unsafe_path
 from testkit.peers.manifests import Content, Shared
 from testkit.peers.receiver import LABEL

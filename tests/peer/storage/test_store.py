@@ -9,8 +9,8 @@ from msgspec.structs import replace
 
 from peer.home.records import Selection
 from peer.manifest import FileEntry
-from peer.storage.index import NEW_TREE, FileStatus
 from peer.storage.plan import Policy
+from peer.storage.rows import NEW_TREE, FileStatus
 from peer.sync.scan.comparison import Comparison
 from peer.sync.state.local_state import Observation
 from testkit.peers import receiver

@@ -11,8 +11,8 @@ from msgspec.structs import replace
 
 from peer.download.space import DiskSpace
 from peer.home.records import GroupKey
-from peer.storage.index import TrashReason
 from peer.storage.plan import Policy
+from peer.storage.rows import TrashReason
 from peer.storage.trash import TRASH_RETENTION_SECONDS, location
 from testkit.files import disk_space
 from testkit.peers.manifests import read_content, write_content

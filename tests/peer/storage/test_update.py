@@ -14,8 +14,8 @@ from pathlib import Path
 import pytest
 
 from peer.paths import conflict_original_path
-from peer.storage.index import ContentScope, TrashReason
 from peer.storage.plan import Policy
+from peer.storage.rows import ContentScope, TrashReason
 from peer.storage.switch import switch
 from peer.storage.trash import TRASH, location
 from peer.storage.updates.recovery import recover

@@ -9,6 +9,8 @@ from unittest.mock import Mock
 
 import pytest
 
+from peer.home.records import WorkingCopy
+from peer.storage.rows import RowChanges
 from peer.storage.updates import updater
 from testkit.files import arrives, read, write
 from testkit.peers.devices import Devices, fast
@@ -99,11 +101,19 @@ async def test_a_deletion_is_published_although_the_interrupted_download_is_disc
     await ana.sync.add("boats/work", write(anas, note="old"))
     await ben.sync.add("boats/work", bens)
     await ben.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
+    index = ben.internals.engine.store.index
+    save = index.apply_row_changes
+
+    def fail_for_draft(copy: WorkingCopy, rows: RowChanges) -> None:
+        if "b/draft" in rows:
+            raise OSError(errno.ENOSPC, "No space left on device")
+        save(copy, rows)
+
     with monkeypatch.context() as patches:
-        full = OSError(errno.ENOSPC, "No space left on device")
-        patches.setattr(ben.internals.engine.store.index, "apply_row_changes", Mock(side_effect=full))
+        patches.setattr(index, "apply_row_changes", failing := Mock(side_effect=fail_for_draft))
         write(anas, draft="new")
-        await arrives(bens / "draft", "new")
+        await until(lambda: any("b/draft" in call.args[1] for call in failing.call_args_list))
+        assert (bens / "draft").read_text() == "new"
         await ben.stop()
     write(bens, draft=None)
     devices.trackers.restore(snapshot)

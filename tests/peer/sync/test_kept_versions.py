@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 
 from peer.storage.history import History
-from peer.storage.index import TrashRow
+from peer.storage.rows import TrashRow
 from peer.storage.threads import OnRead
 from testkit.files import read, write
 from testkit.peers.devices import Device, Devices, fails, fast

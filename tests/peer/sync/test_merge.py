@@ -13,8 +13,8 @@ from msgspec.structs import replace
 from peer.home.records import Selection
 from peer.manifest import BUSY_PATHS_MAX, BusyPath
 from peer.paths import covering_path, outermost_paths, with_ancestors
-from peer.storage.index import FOLDER, FileStatus, Row, Signature
 from peer.storage.plan import Selector, TargetEntry, target_entries
+from peer.storage.rows import FOLDER, FileStatus, Row, Signature
 from peer.sync.follow_moves import drop_superseded_files, local_moves
 from peer.sync.planning.losses import is_mass_deletion
 from peer.sync.planning.moves import Moves

@@ -52,6 +52,22 @@ async def test_a_tag_or_a_hash_works_wherever_a_number_does(devices: Devices, tm
     await fails("no-such-tag", ana.untag("boats/model", "v1.0"))
 
 
+async def test_the_name_of_a_tag_stays_reserved_if_another_editor_withdraws_its_version(
+    devices: Devices, tmp_path: Path
+) -> None:
+    ana, ben = await devices.add("ana"), await devices.add("ben")
+    await publish(ana, tmp_path / "model", "one")
+    await ana.call(lambda client: client.sync.editors("boats/model", "all"))
+    await ben.get("boats/model", tmp_path / "bens")
+    await publish(ben, tmp_path / "bens" / "model", "two", "three")
+    await ana.tag("boats/model@2", "stable")
+    await ben.rm("boats/model@2")
+    assert "stays reserved" in (await fails("no-such-tag", ana.resolve("boats/model@stable"))).hint
+    await fails("denied", ben.tag("boats/model", "stable"))
+    await ana.untag("boats/model", "stable")
+    assert (await ben.tag("boats/model", "stable")).version == 3
+
+
 async def test_tags_wait_for_the_upgrade_of_all_trackers(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
