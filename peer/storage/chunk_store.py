@@ -17,7 +17,6 @@ from peer.home.records import GroupKey
 from peer.manifest_folder import HASH_GLOB
 from peer.paths import storable_name
 from trimaran.chunks import Chunk, blake3_digest
-from trimaran.system.durable_files import drop_cache
 from trimaran.system.entries import list_folder
 from trimaran.system.files import file_status, open_for_update, read_at, read_into, write_all
 
@@ -41,7 +40,6 @@ class ChunkStore:
             if file_status(descriptor).st_size and read_at(descriptor, len(data), 0) == data:
                 return False
             write_all(descriptor, data, 0)
-            drop_cache(descriptor)  # This starts writeback.
         finally:
             os.close(descriptor)
         return True
