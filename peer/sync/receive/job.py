@@ -108,6 +108,13 @@ class UpdateJob:
         return may_reuse_files(self.version, copy.base, is_two_way=self.is_two_way, is_from_base=is_from_base)
 
     @property
+    def is_superseded_get(self) -> bool:
+        """Whether the user has asked for the current version, and a newer one has been published since."""
+        if self.request is None or self.request.is_pinned or (head := self.live.head) is None:
+            return False
+        return head.version_id > self.version.version_id
+
+    @property
     def has_begun(self) -> bool:
         """Whether pieces have been requested, now or earlier."""
         return self.was_resumed or (self.download is not None and self.download.has_begun)

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import os
+import shutil
 from pathlib import Path
 
 import pytest
 
-from testkit.files import names
-from testkit.peers.devices import Devices, fails
+from testkit.files import names, read, write
+from testkit.peers.devices import Devices, fails, fast
 from testkit.waiting import until
 from trimaran.errors import TrimaranError
 from trimaran.reports import Progress, State
@@ -105,6 +106,23 @@ async def test_get_switches_version_if_no_peer_has_the_superseded_one(
 
 
 @pytest.mark.usefixtures("large_shares")
+@pytest.mark.parametrize("name", ["boat", "boat/weights"])
+async def test_get_switches_version_if_the_superseded_one_is_gone(
+    devices: Devices, tmp_path: Path, name: str
+) -> None:
+    source, there = tmp_path / "source", tmp_path / "there"
+    write(source, {name: os.urandom(6_000_000), f"{name}.txt": "notes"})
+    ada, ben = await devices.add("ada"), await devices.add("ben", timings=fast(superseded_seconds=3600))
+    await ada.share(source / "boat")
+    getting = asyncio.create_task(ben.get("boats/boat", there, down_bytes_per_second=1_000_000))
+    await ben.until_transfers(lambda rows: rows and rows[0].done_bytes)
+    await ada.share(write(tmp_path / "next", {name: "new"}) / "boat", replace=True, force=True)
+    shutil.rmtree(source)
+    assert (await asyncio.wait_for(getting, 30)).version == 2
+    assert read(there) == {name: b"new"}
+
+
+@pytest.mark.usefixtures("large_shares", "nothing_is_gone")
 async def test_get_fetches_the_new_version_if_the_file_is_replaced_before_its_manifest_arrives(
     devices: Devices, tmp_path: Path
 ) -> None:
