@@ -21,10 +21,10 @@ from trimaran.system.sockets import limit_unsent_bytes, reset_on_close
 
 WRITE_BYTES: Final = 256 << 10  # The size of one write without a rate limit.
 # The unsent bytes that the kernel buffers per socket. More would delay other responses on a slow link. A fast link gets
-# enough for `UNSENT_SECONDS`, because it would otherwise be idle whenever the event loop is busy.
+# enough for `UNSENT_SECONDS`, because it would otherwise be idle at times, most of all with a long round trip.
 UNSENT_BYTES: Final = 128 << 10
 UNSENT_BYTES_MAX: Final = 4 << 20
-UNSENT_SECONDS: Final = 0.02
+UNSENT_SECONDS: Final = 0.25
 WRITE_SECONDS_MAX: Final = 30.0  # A peer that does not read for this long loses its slot.
 # Under a rate limit, blocks are smaller and more frequent, so that the receiver does not mistake this peer
 # for dead.
