@@ -15,9 +15,9 @@ import sys
 from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from functools import lru_cache
 from itertools import accumulate
+from threading import Thread
 from typing import BinaryIO, Final
 
 from blake3 import blake3
@@ -182,27 +182,30 @@ def chunk_file(
         on_read(len(data))
         return ChunkList.of_small_file(len(data), blake3_digest(data))
     chunker, chunk_bytes = _chunker(_average_bytes(size_bytes)), chunk_bytes_max(size_bytes)
-    block_bytes, rows, offset, hashed = max(_BLOCK_BYTES, 3 * chunk_bytes), bytearray(), 0, None
-    # Another thread hashes each block while this one reads and cuts the next. A file of one block starts no thread.
-    with ThreadPoolExecutor(1, thread_name_prefix="hashing") as hasher:
-        while True:
-            # The extra byte shows that the file has grown, possibly faster than it can be read.
-            block = file.read(wanted_bytes := min(block_bytes, size_bytes + 1 - offset))
-            is_last = len(block) < wanted_bytes or offset + len(block) > size_bytes
-            # A chunk that could reach into the next block is cut again there.
-            last_start = len(block) if is_last else len(block) - chunk_bytes
-            chunks = [chunk.data for chunk in chunker.cut_buf(block) if chunk.offset <= last_start]
-            on_read(cut_bytes := sum(map(len, chunks)))
-            rows += hashed.result() if hashed else b""
-            if is_last:
-                return ChunkList(bytes(rows + _rows_of(chunks)))
-            hashed = hasher.submit(_rows_of, chunks)
-            offset += cut_bytes
-            file.seek(cut_bytes - len(block), os.SEEK_CUR)
+    block_bytes, rows, offset, hasher = max(_BLOCK_BYTES, 3 * chunk_bytes), bytearray(), 0, None
 
+    def add_rows(chunks: Sequence[memoryview]) -> None:
+        rows.extend(b"".join(_ROW.pack(len(chunk), blake3_digest(chunk)) for chunk in chunks))
 
-def _rows_of(chunks: Sequence[memoryview]) -> bytes:
-    return b"".join(_ROW.pack(len(chunk), blake3_digest(chunk)) for chunk in chunks)
+    while True:
+        # The extra byte shows that the file has grown, possibly faster than it can be read.
+        block = file.read(wanted_bytes := min(block_bytes, size_bytes + 1 - offset))
+        is_last = len(block) < wanted_bytes or offset + len(block) > size_bytes
+        # A chunk that could reach into the next block is cut again there.
+        last_start = len(block) if is_last else len(block) - chunk_bytes
+        chunks = [chunk.data for chunk in chunker.cut_buf(block) if chunk.offset <= last_start]
+        on_read(cut_bytes := sum(map(len, chunks)))
+        if hasher:
+            hasher.join()
+        if is_last:
+            add_rows(chunks)
+            return ChunkList(bytes(rows))
+        # Another thread hashes this block while the next is read and cut. An executor would import `logging`, whose
+        # fork handlers fail in a program that forks during the library's lazy import.
+        hasher = Thread(target=add_rows, args=[chunks], name="hashing")
+        hasher.start()
+        offset += cut_bytes
+        file.seek(cut_bytes - len(block), os.SEEK_CUR)
 
 
 def buffer_for(chunks: Sequence[Chunk]) -> memoryview:
