@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from compression import zstd
 from typing import Final
 
@@ -9,6 +10,8 @@ _LEVEL: Final = 3
 _WINDOW_LOG_MAX: Final = 23  # A frame may require up to 8 MiB of memory. `_LEVEL` needs 2 MiB.
 _SAMPLE_BYTES: Final = 4 << 10
 _SAMPLES: Final = 4
+_DELTA_LEVEL: Final = 1  # Against a base, higher levels are slower and no smaller.
+_BASE_BYTES_MIN: Final = 8  # zstd rejects a shorter prefix, so such a base is not used.
 
 
 class DecompressionError(ValueError):
@@ -19,13 +22,31 @@ def compress(data: bytes | bytearray | memoryview) -> bytes:
     return zstd.compress(data, _LEVEL)
 
 
-def decompress(frame: bytes | memoryview, bytes_max: int, *, is_prefix: bool = False) -> bytes:
+def _as_prefix(base: bytes) -> tuple[zstd.ZstdDict, int] | None:
+    return zstd.ZstdDict(base, is_raw=True).as_prefix if len(base) >= _BASE_BYTES_MIN else None
+
+
+def compress_against(data: memoryview, base: Iterable[memoryview]) -> bytes:
+    """Return a frame that refers to the concatenated `base`, which `decompress` then needs too."""
+    joined, names = b"".join(base), zstd.CompressionParameter
+    options: dict[int, int] = {
+        names.compression_level: _DELTA_LEVEL,
+        names.window_log: _WINDOW_LOG_MAX,
+        # zstd silently uses only the end of a prefix: 8 bytes for each entry of this table.
+        names.hash_log: max(16, len(joined).bit_length() - 3),
+    }
+    return zstd.compress(data, options=options, zstd_dict=_as_prefix(joined))
+
+
+def decompress(
+    frame: bytes | memoryview, bytes_max: int, base: Iterable[memoryview] = (), *, is_prefix: bool = False
+) -> bytes:
     """Decompress one untrusted frame to at most `bytes_max` bytes. Raises DecompressionError.
 
     With `is_prefix`, the frame may be cut off, and its complete blocks are returned.
     """
     decompressor = zstd.ZstdDecompressor(
-        options={zstd.DecompressionParameter.window_log_max: _WINDOW_LOG_MAX}
+        _as_prefix(b"".join(base)), {zstd.DecompressionParameter.window_log_max: _WINDOW_LOG_MAX}
     )
     try:
         data = decompressor.decompress(frame, bytes_max + 1)
@@ -38,8 +59,13 @@ def decompress(frame: bytes | memoryview, bytes_max: int, *, is_prefix: bool = F
     return data
 
 
-def may_shrink(data: memoryview) -> bool:
-    """Estimate from a few samples whether `data` is worth compressing. Video and archives are not."""
+def estimated_ratio(data: memoryview) -> float:
+    """Estimate from a few samples to which part of its size `data` compresses."""
     step = max(_SAMPLE_BYTES, len(data) // _SAMPLES)
     sample = b"".join(data[start : start + _SAMPLE_BYTES] for start in range(0, len(data), step))
-    return len(zstd.compress(sample, 1)) < 0.95 * len(sample)
+    return len(zstd.compress(sample, 1)) / len(sample)
+
+
+def may_shrink(data: memoryview) -> bool:
+    """Whether `data` seems worth compressing. Video and archives are not."""
+    return estimated_ratio(data) < 0.95

@@ -35,6 +35,7 @@ LIST_BYTES_MAX: Final = 96 << 20
 _SIZE_TIERS: Final = ((3 * 10**9, 64 << 10), (300 * 10**9, 512 << 10), (FILE_BYTES_MAX, 4 << 20))
 _SPREAD: Final = 4  # A chunk's length is within this factor of the average.
 _BLOCK_BYTES: Final = 4 << 20
+_NEIGHBOURS: Final = 4096
 _ROW: Final = struct.Struct(f">I{HASH_BYTES}s")
 _LIST_DOMAIN: Final = "Trimaran 2026-12-26 chunk list"
 
@@ -153,6 +154,12 @@ class ChunkList:
     def may_have_holes(self) -> bool:
         """Whether any chunk may be a hole. False positives are possible."""
         return _hash_of_zeros(chunk_bytes_max(self.size_bytes)) in self.encoded
+
+    def find_near(self, digest: bytes, number: int) -> Chunk | None:
+        """Return the chunk with this hash among the neighbours of a number, or None unless there is exactly one."""
+        start, end = max(0, number - _NEIGHBOURS) * _ROW.size, (number + _NEIGHBOURS) * _ROW.size
+        at = self.encoded.find(digest, start, end)
+        return self[at // _ROW.size] if at >= 0 and self.encoded.find(digest, at + 1, end) < 0 else None
 
     def starting_in(self, start: int, end: int) -> range:
         """Return the numbers of the chunks that start in the byte range [start, end)."""

@@ -7,6 +7,7 @@ from concurrent.futures import Executor
 from dataclasses import dataclass
 
 from peer.bitfield import PieceSet
+from peer.download.bases import Bases
 from peer.download.driver import Contribution, DownloadDriver, Sink
 from peer.download.peer_discovery import PeerDiscovery
 from peer.settings import PeerSettings
@@ -48,6 +49,7 @@ class Drivers:
         sources: dict[str, Contribution],
         answered: Responders,
         on_answer: Callable[[int, bool], None],
+        bases: Bases | None = None,
     ) -> DownloadDriver:
         """Create and start a driver. The caller must pass it to `stop` later.
 
@@ -68,6 +70,7 @@ class Drivers:
             missing,
             sources,
             on_answer,
+            bases,
         )
         self._running.append(driver)
         swarm.drivers.append(driver)
@@ -111,7 +114,7 @@ class Drivers:
         rate = self.limiter.bytes_per_second
         running = [driver for driver in self._running if not driver.is_suspended]
         for driver in running:
-            pieces = max(2, self._settings.memory_bytes // driver.piece_bytes // len(running))
+            pieces = max(2, self._settings.memory_bytes // driver.request_bytes // len(running))
             # A rate of 0 means unlimited, so the lowest nonzero limit applies.
             limits = [limit for limit in (rate / len(running), driver.own_limiter.bytes_per_second) if limit]
             driver.feed(ev.BudgetChanged(pieces, min(limits, default=0.0)))

@@ -67,13 +67,16 @@ class _StoredCopy(Struct):
     database_copies: tuple[tuple[int, int], ...] = ()
 
 
-def _separate_holds(home: Path) -> None:
-    """Move the holds out of the working copies, into records of their own.
+def _to_format_14(home: Path) -> None:
+    """Move the holds out of the working copies, into records of their own, and add `TrashRow.is_spare`.
 
     A release that does not know those records would publish the held files, so it must not open the home.
     """
     with _opened(home) as database:
         database.execute("BEGIN")
+        # The step is repeated after a crash.
+        if not database.execute("SELECT 1 FROM pragma_table_info('trash') WHERE name='is_spare'").fetchall():
+            database.execute("ALTER TABLE trash ADD COLUMN is_spare INT DEFAULT 0")
         for (body,) in database.execute("SELECT CAST(coalesce(body, '') AS BLOB) FROM copies").fetchall():
             copy, holds = _split_copy(body)
             database.execute("UPDATE copies SET body=? WHERE id=?", (msgspec.msgpack.encode(copy), copy.id))
@@ -103,4 +106,4 @@ def _split_copy(body: bytes) -> tuple[WorkingCopy, Holds]:
     return replace(copy, held=held), holds
 
 
-MIGRATION_STEPS: MigrationSteps = {14: _separate_holds}
+MIGRATION_STEPS: MigrationSteps = {14: _to_format_14}

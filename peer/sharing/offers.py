@@ -116,6 +116,18 @@ class Offers:
         versions = (version for offer in self._of_share(group, share_id) for version in offer.versions)
         return sorted(versions, key=lambda version: version.version_id)
 
+    def base_for(self, group: GroupKey, version: t.FileView) -> str | None:
+        """Return the manifest id of the newest other listed version of a share, preferring those that are whole here."""
+        others = (
+            offer
+            for offer in self._of_share(group, version.share_id)
+            if offer.state is OfferState.LISTED
+            and offer.manifest_id != version.manifest_id
+            and any(offer.have)
+        )
+        best = max(others, key=lambda offer: (offer.is_whole, offer.newest.version_id), default=None)
+        return best.manifest_id if best else None
+
     def offers_any_version(self, group: GroupKey, share_id: int, name: str) -> bool:
         """Return whether one of the `offered_versions` is listed under this name. It stops at the first match."""
         rows = self._by_share.get(group, {}).get(share_id, {}).values()

@@ -46,16 +46,16 @@ class Uploads:
         self.before_upload: Callable[[], Awaitable[None]] = _no_check
         self._seconds_left = seconds_left
         self._loop = asyncio.get_running_loop()
-        # The token claims and manifest id of each upload.
-        self._active: dict[asyncio.Transport, tuple[Claims, str]] = {}
+        # The token claims of each upload, and the ids of the manifests whose content it reveals.
+        self._active: dict[asyncio.Transport, tuple[Claims, set[str]]] = {}
 
     def __len__(self) -> int:
         return len(self._active)
 
     def recheck(self, is_allowed: Callable[[Claims, str], bool]) -> None:
         """Abort the uploads for which `is_allowed(claims, manifest_id)` returns False."""
-        for transport, (claims, manifest_id) in list(self._active.items()):
-            if not is_allowed(claims, manifest_id):
+        for transport, (claims, manifest_ids) in list(self._active.items()):
+            if not all(is_allowed(claims, manifest_id) for manifest_id in manifest_ids):
                 reset(transport)
 
     def stop(self) -> None:
@@ -68,8 +68,12 @@ class Uploads:
         swarm: Swarm,
         body: bytes | memoryview,
         headers: Mapping[str, str],
+        base_id: str | None = None,
     ) -> web.StreamResponse:
-        """Send a 200 response with a non-empty body. Any error resets the connection."""
+        """Send a 200 response with a non-empty body, which may be a delta against the manifest `base_id`.
+
+        Any error resets the connection.
+        """
         transport = request.transport
         if transport is None or transport.is_closing():
             raise ConnectionResetError("the peer closed the connection")
@@ -77,7 +81,7 @@ class Uploads:
         response.content_length = len(body)
         is_piece = "Trimaran-Piece" in headers
         expiry = self._loop.call_later(self._seconds_left(claims), reset, transport)
-        self._active[transport] = claims, swarm.manifest_id
+        self._active[transport] = claims, {swarm.manifest_id, base_id or swarm.manifest_id}
         try:
             await self.before_upload()
             unsent_bytes = int(swarm.upload_rate.bytes_per_second(self._loop.time()) * UNSENT_SECONDS)

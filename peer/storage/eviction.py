@@ -17,7 +17,7 @@ from peer.storage.rows import FileKey, TrashRow
 # The most entries besides those of `KeptVersion`s. This bounds the time and memory that a collection takes.
 ENTRIES_MAX: Final = 100_000
 LATEST_VERSIONS: Final = 2  # Of each share: the current version, and the one that a rollback needs.
-_LOW_WATERMARK: Final = 0.9  # A full store shrinks to this part of its budget, so that collections are rare.
+LOW_WATERMARK: Final = 0.9  # A full store shrinks to this part of its budget, so that collections are rare.
 
 
 class KeptVersion(NamedTuple):
@@ -105,7 +105,8 @@ class EvictionPlan:
             states = Counter(row.file_key for row in rows)
             unchanged = {row for row in ranked if row.content in current and states[row.file_key] == 1}
             ranked.sort(key=lambda row: row in self._new or row in unchanged or not row.is_retained)
-        low_bytes = min(limits.disk_bytes, self.extra_bytes + limits.budget_bytes * _LOW_WATERMARK)
+        ranked.sort(key=lambda row: row.is_spare)
+        low_bytes = min(limits.disk_bytes, self.extra_bytes + limits.budget_bytes * LOW_WATERMARK)
         del ranked[ENTRIES_MAX:]
         for row in ranked:
             self._take([row], low_bytes)

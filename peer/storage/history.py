@@ -39,7 +39,14 @@ from msgspec.structs import replace
 from peer.home.records import GroupKey
 from peer.manifest import FileEntry
 from peer.storage.chunk_store import chunk_name
-from peer.storage.eviction import ENTRIES_MAX, EvictionPlan, KeptVersion, Limits, unabsorbable_rows
+from peer.storage.eviction import (
+    ENTRIES_MAX,
+    LOW_WATERMARK,
+    EvictionPlan,
+    KeptVersion,
+    Limits,
+    unabsorbable_rows,
+)
 from peer.storage.rows import ContentLocation, FileStatus, LocationsByHash, TrashReason, TrashRow, disk_bytes
 from peer.storage.staging import SYNC_EACH_MAX
 from peer.storage.store import LastTree, Store
@@ -113,6 +120,15 @@ class History:
     def file_bytes_max(self) -> int:
         """Return the size of the largest file that the store accepts, unless it is in a `VersionToKeep`."""
         return int(self._limits().budget_bytes) // 2
+
+    def spare_bytes(self) -> int:
+        """Return how much the store can take without coming close to its limits."""
+        limits = self._limits()
+        if self._index.count_chunked() > ENTRIES_MAX // 2:
+            return 0
+        # Half of the disk's free space stays for downloads.
+        budget_bytes = limits.budget_bytes * LOW_WATERMARK + self._extra_bytes
+        return int(min(budget_bytes, limits.disk_bytes / 2)) - self.used_bytes
 
     def _disk(self) -> tuple[int, int, int]:
         """Return the size of the home's disk, its free space, and the part of that which the store must leave."""

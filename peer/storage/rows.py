@@ -162,6 +162,7 @@ class TrashRow(Struct, frozen=True, kw_only=True):
     is_retained: bool = True  # A version that the trackers list, or can restore, may need the content.
     is_chunked: bool = False  # The content is in the history store, and not in the trash folder.
     mode: int = 0o600  # The permissions that an absorbed file had.
+    is_spare: bool = False  # It is a snapshot of a received file, and only serves as the base of a delta.
 
     @property
     def group(self) -> GroupKey:

@@ -12,6 +12,12 @@ from typing import Final
 RATE_MEMORY_SECONDS: Final = 2.0
 SILENCE_SECONDS_MAX: Final = 4.0  # After this long without data, the displayed rate is 0.
 LATENCY_MEMORY_SECONDS: Final = 10.0
+# Pieces are compressed on links slower than this. On faster links zstd would be the bottleneck, because it produces
+# about 50 MB of output per second on one slow core.
+SLOW_BYTES_PER_SECOND: Final = 30e6
+MEASURED_BYTES_MIN: Final = (
+    2 << 20
+)  # Fewer bytes fit into buffers and bursts, and so make any link look fast.
 BURST_SECONDS: Final = 0.05
 BURST_BYTES_MIN: Final = 64 * 1024
 
@@ -59,6 +65,34 @@ class RateMeter:
             return self._bytes, self._seconds
         decay = math.exp(-(now - self._updated_at) / RATE_MEMORY_SECONDS)
         return self._bytes * decay, self._seconds * decay + RATE_MEMORY_SECONDS * (1.0 - decay)
+
+
+class LinkMeter:
+    """The throughput while at least one response body is arriving.
+
+    If the time that peers spend reading and compressing were included, compression would make a fast link look slow.
+    """
+
+    def __init__(self) -> None:
+        self._rate, self._arriving, self._total_bytes = RateMeter(), 0, 0
+
+    def body_started(self, now: float) -> None:
+        self._arriving += 1
+        self._rate.busy(now)
+
+    def body_ended(self, count: int, now: float) -> None:
+        self._arriving -= 1
+        self._total_bytes += count
+        self._rate.add(count, now)
+        if not self._arriving:
+            self._rate.idle(now)
+
+    def is_slow(self, now: float) -> bool:
+        """An unmeasured link counts as slow, because a small download ends before its speed is known."""
+        return (
+            self._total_bytes < MEASURED_BYTES_MIN
+            or self._rate.bytes_per_second(now) <= SLOW_BYTES_PER_SECOND
+        )
 
 
 class Latency:

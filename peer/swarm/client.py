@@ -51,6 +51,9 @@ class Response(Struct):
     body: memoryview = memoryview(b"")
     path: NetworkPath | None = None
     is_truncated: bool = False  # The sender ran out of time, and expects a request for the rest of the piece.
+    base_mask: int = 0  # Bit N is set if the body is compressed against range N of the request's base.
+    base: Sequence[memoryview] = ()  # The bytes of those ranges. The requester sets this, and the next.
+    has_base: bool = False  # The request had a base, whether or not it was used.
 
 
 class PeerRequest(Struct, frozen=True):
@@ -181,10 +184,11 @@ def _allocate_response(received: aiohttp.ClientResponse, request: PeerRequest) -
     try:
         length = received.content_length or 0
         piece = int(headers["Trimaran-Piece"]) if "Trimaran-Piece" in headers else None
+        base_mask = int(headers.get("Trimaran-Base", "0"), 16)
     except ValueError as error:
         raise FetchError(RequestFailure.MALFORMED, "a header is not a number") from error
     response = Response(received.status, length, piece, headers.get("Content-Encoding") == "zstd")
-    response.is_truncated = "Trimaran-Truncated" in headers
+    response.is_truncated, response.base_mask = "Trimaran-Truncated" in headers, base_mask
     if response.status == 200:
         response.body = request.buffer(response)
     elif length <= ERROR_BODY_BYTES_MAX:

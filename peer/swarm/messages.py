@@ -22,6 +22,7 @@ from trimaran.decoding import DECODE_ERRORS
 PEX_PEERS_MAX: Final = 64
 INDICES_MAX: Final = 4096
 RANGES_MAX: Final = 4096  # Per piece request.
+BASE_RANGES_MAX: Final = 1024  # Per piece request. They count towards `RANGES_MAX`.
 LISTS_MAX: Final = 4096  # Chunk lists per request.
 PAGES_MAX: Final = 16  # Manifest pages per request.
 VERIFIED_FILES_MAX: Final = 1024  # Files per request to verify.
@@ -139,6 +140,13 @@ _Count = Annotated[int, Meta(ge=0, le=limits.FILE_SIZE_BYTES_MAX)]
 type Range = tuple[_Count, _Count]
 
 
+class Base(Struct, frozen=True, array_like=True):
+    """Bytes of another version that the requester has, and against which the response may be compressed."""
+
+    manifest_id: Annotated[str, Meta(max_length=64)]
+    ranges: Annotated[list[Range], Meta(max_length=BASE_RANGES_MAX)]
+
+
 class PieceBody(Struct, frozen=True):
     """The body of `POST .../pieces/INDEX`. With `ranges`, only the chunks that start in them are requested.
 
@@ -148,6 +156,7 @@ class PieceBody(Struct, frozen=True):
 
     ranges: Annotated[list[Range], Meta(max_length=RANGES_MAX)] | None = None
     compress: bool | None = None
+    base: Base | msgspec.UnsetType = msgspec.UNSET
 
 
 class NextBody(Struct, frozen=True):

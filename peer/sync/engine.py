@@ -38,6 +38,7 @@ from peer.sync.publish.loss_guard import LossGuard
 from peer.sync.publish.replace_guard import ReplaceGuard
 from peer.sync.publish.sender import VersionSender
 from peer.sync.publish.share import SharePublisher
+from peer.sync.publish.spare_snapshots import SpareSnapshots
 from peer.sync.publish.spooled import SpooledFiles
 from peer.sync.publish.tagged import TaggedVersions
 from peer.sync.receive.check import Checker
@@ -98,6 +99,8 @@ class SyncEngine:
         self._top_level = top_level = TopLevel(agent, copies, scanner)
         self.deselection = Deselection(store, trash, scanner)
 
+        self.capturer = capturer = Capturer(store, history, file_threads, agent.timings.rescan_seconds)
+        self._spare = spare = SpareSnapshots(store, history, copies, capturer, file_threads)
         large_deletions = LargeDeletions(store, downloads, copies, tasks)
         receiver = Receiver(
             store,
@@ -107,11 +110,10 @@ class SyncEngine:
             Merger(store, trash, copies),
             FileFetcher(store, offers, copies),
             Checker(space, hooks),
-            Placer(agent, store, trash, space, offers, copies, scanner, file_threads),
+            Placer(agent, store, trash, space, offers, copies, scanner, file_threads, spare.take_later),
             large_deletions,
         )
 
-        self.capturer = capturer = Capturer(store, history, file_threads, agent.timings.rescan_seconds)
         self.tagged_versions = TaggedVersions(agent, store, offers, downloads, copies, capturer)
         hashing = Hashing(store, capturer, file_threads, PrivacyGuard(store, offers.withdrawals))
         sender = VersionSender(agent, store, offers, copies, scanner, large_deletions, capturer)
@@ -201,6 +203,7 @@ class SyncEngine:
         """Start the downloads, hooks, captures and reports that no command is waiting for."""
         self.reconciler.resume()
         self._tasks.supervise("the copying into the history store", self.capturer.run)
+        self._tasks.supervise("the copying of received files", self._spare.run)
         self._tasks.supervise("the check of tagged versions", self.tagged_versions.run)
         self.rollout.start()
 

@@ -33,14 +33,16 @@ class RawMember:
     token: str
     tls: ssl.SSLContext  # For connections to peers.
 
-    async def request(self, device: Device, manifest_id: str, resource: str) -> tuple[int, bytes]:
+    async def request(
+        self, device: Device, manifest_id: str, resource: str, body: bytes | None = None
+    ) -> tuple[int, bytes]:
         """Ask a device for a part of a version. Return the HTTP status and the body."""
         url = f"https://{device.address}/v2/swarms/{manifest_id}/{resource}"
         headers = {"Authorization": f"Bearer {self.token}", "Connection": "close"}
-        body = _BODIES.get(resource, WHOLE_PIECE)
+        body = body or _BODIES.get(resource, WHOLE_PIECE)
         http = self.devices.trackers.http
         async with http.request(
-            "POST" if body else "GET", url, data=body, headers=headers, ssl=self.tls
+            "POST" if body else "GET", url, data=body, headers=headers, ssl=self.tls, auto_decompress=False
         ) as response:
             return response.status, await response.read()
 

@@ -100,16 +100,14 @@ class Capturer:
                 row.content: [ContentLocation(copy.id, path, FileStatus.CHANGED, None, row.is_dereferenced)]
                 for path, row in files.items()
             }
-            missed = self._history.capture(
-                self._snapshots(copy, 0, _as_entries(files.items())), places=places
-            )
+            missed = self._history.capture(self.snapshots(copy, 0, as_entries(files.items())), places=places)
             lost = {row.content for row in (*missed.no_room, *missed.unreadable)}
             return {path for path, row in files.items() if row.content not in lost}
 
         # Without a share id, no withdrawal could find the snapshots.
         return await asyncio.to_thread(capture) if copy.share_id and rows else set()
 
-    def _snapshots(self, of: WorkingCopy, version: int, files: Iterable[FileEntry]) -> list[TrashRow]:
+    def snapshots(self, of: WorkingCopy, version: int, files: Iterable[FileEntry]) -> list[TrashRow]:
         return _snapshots(Origin(of.group, of.share_id, of.name, self._store.home.folder, version), files)
 
     # --- For a command ---
@@ -138,7 +136,7 @@ class Capturer:
             rows = _snapshots(
                 origin, (replace(file, path=f"{top}/{file.path}".rstrip("/")) for file in lacking)
             )
-            return self._capture(rows, count, on_read, COMMAND_PAUSE_SECONDS_MAX)
+            return self.capture_yielding(rows, count, on_read, COMMAND_PAUSE_SECONDS_MAX)
 
         work = self._run_counted(capture, count, author=None)
         describe = partial(count.progress, group.name, version.name, message="copying into the history")
@@ -166,7 +164,7 @@ class Capturer:
             )
         return ""
 
-    def _capture(
+    def capture_yielding(
         self, rows: list[TrashRow], count: ByteCount, on_read: OnRead, pause_seconds_max: float
     ) -> Missed:
         """Take snapshots, and pause for transfers, which compete for the processor and the disk. Blocks."""
@@ -255,7 +253,7 @@ class Capturer:
         def lacking() -> Iterator[FileEntry]:
             nonlocal lacking_bytes
             found = index.published_files(copy) if paths is None else index.rows_at(copy, paths)
-            for file in self._history.lacking(copy.group, copy.share_id, _as_entries(found)):
+            for file in self._history.lacking(copy.group, copy.share_id, as_entries(found)):
                 on_read(0)
                 lacking_bytes += file.size_bytes
                 yield file
@@ -266,8 +264,8 @@ class Capturer:
             if base.is_automatic
             else files
         )
-        rows = self._snapshots(copy, base.version, chosen)
-        missed = self._capture(rows, count, on_read, math.inf)
+        rows = self.snapshots(copy, base.version, chosen)
+        missed = self.capture_yielding(rows, count, on_read, math.inf)
         return lacking_bytes - _size_of(rows) + _size_of(missed.no_room)
 
 
@@ -279,7 +277,7 @@ def _snapshots(origin: Origin, files: Iterable[FileEntry]) -> list[TrashRow]:
     ]
 
 
-def _as_entries(rows: Iterable[tuple[str, Row]]) -> Iterator[FileEntry]:
+def as_entries(rows: Iterable[tuple[str, Row]]) -> Iterator[FileEntry]:
     for path, row in _with_content(rows):
         yield FileEntry(path, row.signature.size_bytes, row.content, mtime_ns=row.signature.mtime_ns)
 

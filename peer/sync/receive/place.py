@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import islice
@@ -14,13 +15,13 @@ from typing import Final
 
 from peer.download.errors import stalled
 from peer.download.space import DiskSpace, unfinished_bytes
-from peer.home.records import PathIssue, PendingSwitch, Selection
+from peer.home.records import PathIssue, PendingSwitch, Selection, WorkingCopy
 from peer.paths import conflict_original_path
 from peer.sharing.gone import ContentGoneError
 from peer.sharing.offers import Offers
 from peer.storage import sqlite_files
 from peer.storage.plan import PathStep, Plan, Policy
-from peer.storage.rows import TrashReason, disk_bytes
+from peer.storage.rows import RowChanges, TrashReason, disk_bytes
 from peer.storage.staging import allocated_bytes
 from peer.storage.store import Store
 from peer.storage.threads import FileThreads, OnRead
@@ -58,6 +59,7 @@ class Placer:
     _copies: WorkingCopies
     _scanner: Scanner
     _file_threads: FileThreads
+    _on_received: Callable[[WorkingCopy, RowChanges], None]  # Gets the rows that a two-way folder has placed.
     _quota_lock: KeyedLocks = field(default_factory=KeyedLocks)
 
     async def claim_quota(self, job: UpdateJob, plan: Plan) -> None:
@@ -160,6 +162,8 @@ class Placer:
             is_last and work.takes_all and is_first_download and not (work.issues or job.result.is_own_copy)
         )
         await self._offers.offer(copy.group, job.version, download.manifest, has_all_files=has_all_files)
+        if job.is_two_way:
+            self._on_received(copy, outcome.rows)
         # After the last plan, each outdated path has an issue, which keeps `_finish` from marking the update as complete.
         if outcome.is_outdated and job.outdated_plans + 1 < PLANS_MAX:
             raise OutdatedPlanError

@@ -79,3 +79,23 @@ async def test_the_status_counts_all_missing_files(devices: Devices, tmp_path: P
         lambda folder: folder.missing_count == 251 - len(list((tmp_path / "bens").glob("[0-9t]*")))
     )
     assert 0 < len(report.missing) <= 100 and report.missing_count > 200
+
+
+async def test_slow_lookups_do_not_leave_one_file_for_each_response(
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ana, ben = await devices.add("ana", timings=fast(piece_read_seconds=1)), await devices.add("ben")
+    files = {f"{number:04}": b"%d" % number for number in range(1500)}
+    await ana.share(write(tmp_path / "labels", files))
+    source = ana.internals.engine.store
+    locations = source.locations
+
+    def look_up_slowly(group: Any, wanted: Any) -> Any:
+        entries = list(wanted)
+        time.sleep(len(entries) / 1400)
+        return locations(group, entries)
+
+    monkeypatch.setattr(source, "locations", look_up_slowly)
+    result = await ben.get("boats/labels", tmp_path / "out")
+    assert read(tmp_path / "out/labels") == files
+    assert result.sources[0].pieces < 30
