@@ -50,7 +50,9 @@ class _Step(NamedTuple):
 
 
 @handles(Client._log)
-async def history(host: Host, shared: str, count: Count | None, since: float | None) -> r.History:
+async def history(
+    host: Host, shared: str, count: Count | None, since: float | None, on_note: r.OnNote
+) -> r.History:
     group, typed_name, path = parse_path_in_group(shared)
     name, last = await resolve_reference(host, group, typed_name)
     engine = await host.engine()
@@ -69,7 +71,7 @@ async def history(host: Host, shared: str, count: Count | None, since: float | N
         wanted := selected(versions)
     ):  # The version before shows what the first one has changed.
         versions = versions[max(0, versions.index(wanted[0]) - 1) :]
-    warnings = await fetch_manifests(engine, versions)
+    warnings = await fetch_manifests(engine, versions, on_note)
     key = engine.agent.credentials.require_group(group)
     # The size of each file that the result concerns. For a whole folder, those are its current files.
     sizes = {version.size_bytes for version in versions if version.kind == "file"}
@@ -171,10 +173,10 @@ def _is_chosen_conflict_copy(engine: Engine, step: _Step, path: str) -> bool:
 
 
 @handles(Files.deleted_from)
-async def deleted_files(host: Host, shared: str) -> r.DeletedFiles:
+async def deleted_files(host: Host, shared: str, on_note: r.OnNote = lambda _: None) -> r.DeletedFiles:
     engine = await host.engine()
     versions = await read_history(host, *parse_shared_name(shared))
-    warnings = await fetch_manifests(engine, versions)
+    warnings = await fetch_manifests(engine, versions, on_note)
     head = await engine.downloads.manifest_of(versions[-1])
 
     def find() -> list[r.DeletedFile]:
@@ -207,14 +209,19 @@ async def deleted_files(host: Host, shared: str) -> r.DeletedFiles:
 
 
 async def last_states(
-    engine: Engine, versions: Sequence[t.FileView], head: Manifest, path: str, deleted_in: range | None
+    engine: Engine,
+    versions: Sequence[t.FileView],
+    head: Manifest,
+    path: str,
+    deleted_in: range | None,
+    on_note: r.OnNote,
 ) -> tuple[dict[int, list[Entry]], list[str]]:
     """Return the last state of each entry that was deleted at or below a path, by version number, and warnings.
 
     An entry is left out if its place is taken, either in `head` or by an entry that was deleted later.
     `deleted_in` has the numbers of the versions whose deletions count, or is None for all.
     """
-    warnings = await fetch_manifests(engine, versions)
+    warnings = await fetch_manifests(engine, versions, on_note)
 
     def find() -> dict[int, list[Entry]]:
         deleted = []
@@ -256,7 +263,11 @@ def fitting_entries(
 
 
 async def fetch_manifests(
-    engine: Engine, versions: Sequence[t.FileView], *, includes_files: bool = False
+    engine: Engine,
+    versions: Sequence[t.FileView],
+    on_note: r.OnNote = lambda _: None,
+    *,
+    includes_files: bool = False,
 ) -> list[str]:
     """Fetch a folder's missing manifests from online peers, newest first. Return warnings about gaps in the history.
 
@@ -272,6 +283,8 @@ async def fetch_manifests(
         if (version.kind == "file" and not includes_files) or await engine.downloads.saved_manifest(version):
             continue
         if (version.seeders or version.leechers) and time.monotonic() < deadline:
+            if time.monotonic() > deadline - FETCH_SECONDS + 1:
+                on_note(f"Fetching the file list of version {version.version}.")
             with suppress(TrimaranError):
                 await engine.manifest_fetches.manifest(version, deadline - time.monotonic())
                 continue
@@ -357,7 +370,7 @@ def _renamed_from(engine: Engine, step: _Step, path: str) -> str:
         return ""
     for change in differences(previous, step.manifest, step.version.name):
         below = change.path.removeprefix(path)
-        if not (change.old_path and change.old_path.endswith(below) and covering_path(change.path, [path])):
+        if not (change.old_path and change.old_path.endswith(below) and covering_path(change.path, {path})):
             continue
         old_path = change.old_path.removesuffix(below)
         # A directory that still exists was not renamed, although one of its files has moved.

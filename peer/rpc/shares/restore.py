@@ -63,6 +63,7 @@ async def restore(
     file_id: Count | None,
     orphaned: bool,
     deleted_in: str,
+    on_note: r.OnNote,
 ) -> t.FileView | r.RestoredFile:
     group, typed_name, path = parse_path_in_group(shared)
     try:
@@ -77,9 +78,9 @@ async def restore(
     if deleted_in and not is_plain:
         raise usage_error("--deleted-in takes no other version. Nothing was restored.")
     if is_plain and (path or deleted_in or await _is_only_a_listed_folder(host, group, name)):
-        return await _undelete(host, group, name, path, message, _parse_versions(deleted_in))
+        return await _undelete(host, group, name, path, message, _parse_versions(deleted_in), on_note)
     if number is None and path:
-        number = await _earlier_state(host, f"{group}/{name}", path)
+        number = await _earlier_state(host, f"{group}/{name}", path, on_note)
     elif previous:
         number = await _previous_number(host, group, name)
     if number is None and not message:
@@ -97,7 +98,7 @@ async def restore(
     history = await read_history(host, group, name)
     if path:
         restored = await update_send_only_folders(
-            host, await _restore_path(host, history, number, path, message)
+            host, await _restore_path(host, history, number, path, message, on_note)
         )
     else:
         restored = await _restore_version(host, history, number, message or f"Restore version {number}")
@@ -166,9 +167,9 @@ async def _previous_number(host: Host, group: str, name: str) -> int:
     raise NotFoundError(f"{group}/{name} has no earlier version. Nothing was restored.", code="not-found")
 
 
-async def _earlier_state(host: Host, share: str, path: str) -> int:
+async def _earlier_state(host: Host, share: str, path: str, on_note: r.OnNote) -> int:
     """Return the number of the version that wrote a path's previous content."""
-    changes = (await path_history(host, f"{share}/{path}", None, None)).changes
+    changes = (await path_history(host, f"{share}/{path}", None, None, on_note)).changes
     writes = changes[:1] + [change for before, change in pairwise(changes) if change.path == before.path]
     earlier = [change.version for change in writes[:-1] if not change.is_deleted]
     if earlier:
@@ -208,7 +209,7 @@ async def _restore_deleted(
 
 
 async def _restore_path(
-    host: Host, history: Sequence[t.FileView], number: int, path: str, message: str
+    host: Host, history: Sequence[t.FileView], number: int, path: str, message: str, on_note: r.OnNote
 ) -> t.FileView:
     """Publish the current version with one file or directory as it was in an earlier version."""
     engine = await host.engine()
@@ -228,7 +229,7 @@ async def _restore_path(
     earlier_manifest = await asyncio.to_thread(withdrawn.without_blocked, earlier_manifest)
     old_path = path
     if not any(earlier_manifest.subtree(path)):  # It may have been renamed since.
-        changes = (await path_history(host, f"{group}/{name}/{path}", None, None)).changes
+        changes = (await path_history(host, f"{group}/{name}/{path}", None, None, on_note)).changes
         old_path = next((change.path for change in reversed(changes) if change.version <= number), path)
     entries = await asyncio.to_thread(
         lambda: [
@@ -268,7 +269,7 @@ def _parse_versions(text: str) -> range | None:
 
 
 async def _undelete(
-    host: Host, group: str, name: str, path: str, message: str, deleted_in: range | None
+    host: Host, group: str, name: str, path: str, message: str, deleted_in: range | None, on_note: r.OnNote
 ) -> r.RestoredFile:
     """Bring back a deleted file, or every file that was deleted from a directory, each in its last state.
 
@@ -284,7 +285,7 @@ async def _undelete(
             hint=f"To list the versions: {command_line('log', f'{group}/{name}')}",
         )
     head = await engine.downloads.fetch_manifest(history[-1], engine.timings.give_up_seconds)
-    states, warnings = await last_states(engine, history, head, path, deleted_in)
+    states, warnings = await last_states(engine, history, head, path, deleted_in, on_note)
     if not states:
         if path and deleted_in is None and (head.find(path) or not head.has_path(path)):
             raise _version_required(f"{group}/{name}", path)

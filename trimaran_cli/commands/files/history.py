@@ -58,7 +58,7 @@ def log(
         since: List only those from this time on, like 2027-01-05 or '3 hours ago'.
     """
     shared = from_local_path(common, shared)
-    history = common.client.log(shared, count=count, since=since)
+    history = common.client.log(shared, count=count, since=since, on_note=progress_notes(common.output))
     has_tags = any(change.tags for change in history.changes)
     rows = [
         (
@@ -296,7 +296,13 @@ def restore(
             yes=yes,
         )
     share = common.client.restore(
-        shared, previous=previous, message=message, file_id=file_id, orphaned=orphaned, deleted_in=deleted_in
+        shared,
+        previous=previous,
+        message=message,
+        file_id=file_id,
+        orphaned=orphaned,
+        deleted_in=deleted_in,
+        on_note=progress_notes(common.output),
     )
     if share.is_unchanged and not share.source_version:
         summary = f"Nothing was changed, because the history has no deleted files of {shared}."

@@ -23,6 +23,7 @@ from trimaran_cli.commands.common.arguments import check_name
 from trimaran_cli.commands.common.versions import At, version_at
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.output import Output, abridged, peer_label
+from trimaran_cli.progress import progress_notes
 
 HOLDERS_SHOWN_MAX = 30
 
@@ -196,7 +197,7 @@ def _list_deleted(client: Client, out: Output, group: str) -> None:
 
 
 def _list_deleted_files(client: Client, out: Output, shared: str) -> None:
-    deleted = client.files.deleted_from(shared)
+    deleted = client.files.deleted_from(shared, on_note=progress_notes(out))
     rows = [
         (
             file.path,
