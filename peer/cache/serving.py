@@ -22,7 +22,7 @@ from peer.cache.cluster_pins import update_ca_pins
 from peer.cache.marks import Marks
 from peer.download.download import matches_listing
 from peer.home.records import GroupKey
-from peer.manifest import Manifest
+from peer.manifest import Manifest, Page
 from peer.manifest_folder import ManifestFolder
 from peer.sharing.offers import Offers
 from peer.storage.rows import ContentLocation, FileStatus
@@ -54,6 +54,7 @@ class SavedCaches(Struct, frozen=True):
 class _ServedVersion:
     stored: StoredVersion
     files: dict[bytes, tuple[str, int]]  # The absolute path and the size of each file, by hash.
+    fingerprints: frozenset[int]  # Those of `files`, as in `Page`.
     # The paths of the files that have failed a read. Threads read this set, so the event loop only replaces it.
     suspects: frozenset[str] = frozenset()
 
@@ -90,6 +91,9 @@ class _GroupFiles:
 
     def file_hashes(self) -> Iterable[bytes]:
         return [file_hash for version in self.versions for file_hash in version.stored.record.chunked_hashes]
+
+    def may_have(self, page: Page) -> bool:
+        return any(not version.fingerprints.isdisjoint(page.fingerprints) for version in self.versions)
 
     def mark_suspect(self, path: str) -> None:
         for version in self.versions:
@@ -215,13 +219,13 @@ class ServedVersions:
                 await self._offer(stored)
             if not self._is_listed(stored.record):
                 return False
-            files = await asyncio.to_thread(self._load_files, stored)
+            served = await asyncio.to_thread(self._load, stored)
         except OSError as error:
             log.warning("%s is not served: %s", stored.directory, error.strerror or error)
             return False
         if not self._is_listed(stored.record):  # It may have been withdrawn meanwhile.
             return False
-        self._served[stored.directory] = _ServedVersion(stored, files)
+        self._served[stored.directory] = served
         self._update_store(_share_of(stored.record)[0])
         return True
 
@@ -250,10 +254,11 @@ class ServedVersions:
             self._store.save_manifest(manifest)
         return manifest
 
-    def _load_files(self, stored: StoredVersion) -> dict[bytes, tuple[str, int]]:
+    def _load(self, stored: StoredVersion) -> _ServedVersion:
         import_chunk_lists(self._store, stored)
         root = stored.files_root.as_posix()
-        return {file.file_hash: (f"{root}/{file.path}", file.size_bytes) for file in stored.record.files()}
+        files = {file.file_hash: (f"{root}/{file.path}", file.size_bytes) for file in stored.record.files()}
+        return _ServedVersion(stored, files, frozenset(map(hash, files)))
 
     def _is_listed(self, record: VersionRecord) -> bool:
         return self._offers.lists_version(*_share_of(record), record.manifest_id, record.version_id)

@@ -21,7 +21,7 @@ import msgspec
 from cluster.api import types as t
 from peer.download.space import DiskSpace
 from peer.home.records import GroupKey
-from peer.manifest import Manifest
+from peer.manifest import Manifest, Page
 from peer.paths import fold_case
 from peer.replica import plain_files
 from peer.replica.directory import PlainFiles, ShareRecord
@@ -176,6 +176,9 @@ class Inventory:
 
     def file_hashes(self) -> Iterable[bytes]:
         return list(self.objects.holders)
+
+    def may_have(self, page: Page) -> bool:
+        return True  # A replica has most files of the versions that it offers.
 
     def mark_suspect(self, path: str) -> None:
         """Ask the scrubber to verify a file that failed a read. Paths outside this replica are ignored."""
