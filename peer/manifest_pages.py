@@ -20,6 +20,7 @@ from peer.compression import DecompressionError, compress, decompress
 from peer.paths import (
     PATH_BYTES_MAX,
     PathError,
+    aliases_of,
     check_link,
     check_paths,
     is_git_marker,
@@ -175,7 +176,11 @@ class Page:
         self._width = _character_bytes("".join(paths + targets))
         self._path_count, self._characters = 0, sum(map(len, targets))
         self.has_git_marker = False
+        # The `hash` of each alias of an entry or of a directory. Few paths have one.
+        self.alias_fingerprints = array("q")
         for path in iter_with_ancestors(paths):
+            if not path.isascii() or ".conflict-" in path:
+                self.alias_fingerprints.extend(map(hash, aliases_of(path)))
             self.has_git_marker |= is_git_marker(path)
             self._path_count += 1
             self._characters += len(path)

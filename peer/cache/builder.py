@@ -178,7 +178,8 @@ class CacheBuilder:
         Raises `TrimaranError` if a pattern is invalid, or if nothing matches.
         """
         record = self._cached.record if self._cached else None
-        wanted = everything = self._select(())
+        self._files = {file.path: file for file in self._cached.intact_files()} if self._cached else {}
+        wanted: dict[str, TargetEntry] = {}
         if patterns and self._manifest.kind == "folder" and (record is None or record.selections):
             wanted = self._select(patterns)
             if not wanted:
@@ -188,14 +189,17 @@ class CacheBuilder:
                     code="no-such-path",
                     hint=f"To list its files: {command_line('ls', share)}",
                 )
-            wanted |= {file.path: everything[file.path] for file in (record.files() if record else ())}
-            if any(item.is_file and path not in wanted for path, item in everything.items()):
+            recorded = {file.path for file in record.files()} if record else set()
+            paths = recorded.union(path for path, item in wanted.items() if item.is_file)
+            if len(paths) < len(self._manifest.files):
                 self._selections = list(
                     dict.fromkeys([*(record.selections if record else ()), tuple(patterns)])
                 )
-            else:
-                wanted = everything
-        self._files = {file.path: file for file in self._cached.intact_files()} if self._cached else {}
+                for path in sorted(recorded - self._files.keys()):  # These are damaged.
+                    if (number := self._manifest.number_of(path)) is not None:
+                        wanted[path] = TargetEntry.from_file(self._manifest.files[number], number)
+        if not self._selections:
+            wanted = self._select(())
         self._entries = {path: item for path, item in wanted.items() if path not in self._files}
         self.missing = {item.number: item.content for item in self._entries.values() if item.is_file}
         self.missing_bytes = sum(item.size_bytes for item in self._entries.values())
@@ -267,7 +271,12 @@ class CacheBuilder:
         remove_read_only(staging_path)
 
     def _save_manifest(self) -> None:
-        ManifestFolder(self._directory / MANIFEST).save(self._manifest)
+        folder = self._directory / MANIFEST
+        # The record is written last, so a version that has one in this directory has its manifest too.
+        is_recorded = self._cached is not None and self._cached.directory == self._directory
+        is_saved = is_recorded and (folder / self._manifest.id).exists()
+        if not is_saved:
+            ManifestFolder(folder).save(self._manifest)
         if self._cached is not None:
             import_chunk_lists(self._store, self._cached)
         sizes = {file.file_hash: file.size_bytes for file in self._files.values()}
@@ -278,9 +287,7 @@ class CacheBuilder:
         # Only the share's directory restricts access, and not the umask.
         with suppress(PermissionError):
             for path in (
-                self._directory,
-                self._directory / MANIFEST,
-                *(self._directory / MANIFEST).iterdir(),
+                [self._directory / CHUNK_LISTS] if is_saved else [self._directory, folder, *folder.iterdir()]
             ):
                 path.chmod(0o755 if path.is_dir() else 0o644)
 

@@ -5,12 +5,13 @@ The walk blocks, reads only metadata, and never follows symlinks.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Container
+from collections.abc import Callable, Set
 from pathlib import Path
 from typing import Final
 
 from peer.paths import (
     METADATA_FOLDER,
+    PathLookup,
     covering_path,
     is_housekeeping,
     is_utf8,
@@ -28,9 +29,9 @@ DEPTH_MAX: Final = 200  # Folders that are nested deeper are left alone.
 def untracked(
     tree: Tree,
     root: Path,
-    known: Container[str],
+    known: PathLookup,
     selector: Selector,
-    only: Collection[str] | None = None,
+    only: Set[str] | None = None,
     before_listing: Callable[[str], object] = lambda folder: None,
 ) -> list[str]:
     """Return the paths below the working copy at `root` that are not in `known`, children before parents.

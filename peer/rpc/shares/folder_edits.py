@@ -145,10 +145,10 @@ def _move(store: Store, live: LiveCopy, path: str, new_path: str) -> None:
     if folder is None:
         raise _not_synced_error(path)
     reject_homes(store.home.folder, Path(copy.path, path))
-    if covering_path(new_path, [path]):
+    if covering_path(new_path, {path}):
         raise usage_error(f"{path} cannot be moved into itself. Nothing was changed.")
     source, target = f"{copy.top}/{path}", f"{copy.top}/{new_path}"
-    if not any(covering_path(known, [source]) for known in store.index.rows_around(copy, [source])):
+    if not any(covering_path(known, {source}) for known in store.index.rows_around(copy, [source])):
         raise _not_synced_error(path)
     private_paths = private_paths_of(store, copy, folder)
     if private_paths.leaves_out(target, is_folder=(copy.parent / source).is_dir()):

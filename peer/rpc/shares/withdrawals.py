@@ -257,10 +257,11 @@ async def _purge_paths(
 
     def find() -> tuple[list[FileEntry], list[str]]:
         """Return the states to withdraw, and the paths at which the head has the content of the others."""
+        purged = set(paths)
         states = [
             file
             for file in _files(history.manifests.values())
-            if covering_path(file.path, paths) or conflict_original_path(file.path) in paths
+            if covering_path(file.path, purged) or conflict_original_path(file.path) in purged
         ]
         for path in paths:
             for manifest, old_path in earlier_paths(engine, history.versions, path):

@@ -80,12 +80,13 @@ def _selected_files(copy: WorkingCopy, manifest: Manifest, only: Sequence[str]) 
     """Return the files that the command has asked for, and that were not skipped."""
     if manifest.kind == "file":
         return list(manifest.files)
-    selector = Selector(Selection(tuple(only)))
-    return [
-        file
-        for file in manifest.files
-        if selector.selects(path := f"{copy.top}/{file.path}") and not covering_path(path, copy.issues)
-    ]
+    selected = target_entries(manifest, copy.top, Selector(Selection(tuple(only))))
+    numbers = (
+        item.number
+        for path, item in selected.items()
+        if item.is_file and not covering_path(path, copy.issues)
+    )
+    return list(manifest.files.pick(sorted(numbers)))
 
 
 def _extra_paths(copy: WorkingCopy, manifest: Manifest) -> list[str]:

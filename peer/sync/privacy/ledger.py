@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 import stat
 import time
-from collections.abc import Callable, Collection, Container, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence, Set
 from contextlib import suppress
 from functools import cached_property
 from itertools import islice
@@ -22,6 +22,7 @@ from peer.home.holds import ALLOWED, EARLIER, GIT_IGNORED, GIT_TREE, IGNORED, SE
 from peer.home.records import ShareRequest, WorkingCopy
 from peer.paths import (
     METADATA_FOLDER,
+    PathLookup,
     base_name,
     conflict_original_path,
     covering_path,
@@ -349,9 +350,9 @@ class Ledger:
 
     def expire_unconfirmed(
         self,
-        scanned: Collection[str] | None,
-        visible: Container[str],
-        skipped: Container[str],
+        scanned: Set[str] | None,
+        visible: PathLookup,
+        skipped: PathLookup,
         *,
         sees_deletions: bool = True,
     ) -> None:

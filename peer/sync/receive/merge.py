@@ -378,6 +378,8 @@ def _selects_all(job: UpdateJob, manifest: Manifest, wanted: Tree, subtrees: set
         return False  # An earlier update has left something out, possibly elsewhere.
     if not job.selection.has_patterns:
         return True
+    if subtrees is None and len(wanted) < sum(page.entry_count for page in manifest.pages):
+        return False
     return len(wanted) == len(target_entries(manifest, job.copy.top, subtrees=subtrees))
 
 

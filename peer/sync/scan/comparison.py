@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 import stat
 import time
-from collections.abc import Collection, Container, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Set
 from contextlib import suppress
 from dataclasses import dataclass
 from itertools import chain
@@ -21,6 +21,7 @@ from msgspec.structs import replace
 from peer.home.holds import EARLIER
 from peer.home.records import FolderConfig, HeldChange, PathIssue, Selection, WorkingCopy
 from peer.paths import (
+    PathLookup,
     PathsWhere,
     conflict_original_path,
     covering_path,
@@ -79,8 +80,8 @@ class Comparison:
     folder: FolderConfig | None
     store: Store
     earlier: Observation  # The result of the previous scan.
-    only: Collection[str] | None = None  # The subtrees to scan, or None for everything.
-    suspect: Container[str] = ()  # Files to hash even if they look unchanged.
+    only: Set[str] | None = None  # The subtrees to scan, or None for everything.
+    suspect: PathLookup = frozenset()  # Files to hash even if they look unchanged.
     on_read: OnRead | None = None  # Without it, nothing is hashed.
     watches: ScanWatches | None = None  # Without them, nothing is watched.
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Iterator, Mapping, Set
 from pathlib import Path
 
 from msgspec.structs import replace
@@ -59,11 +59,11 @@ def deselected_paths(store: Store, copy: WorkingCopy, selector: Selector, scanne
 
 
 def changed_files_in(
-    deselected: Collection[str],
+    deselected: Set[str],
     root: Path,
     options: ScanOptions,
     rows: Mapping[str, Row],
-    only: Collection[str] | None,
+    only: Set[str] | None,
 ) -> Iterator[str]:
     """Walk the `deselected` paths, within the subtrees `only`, and yield their new and edited files."""
     if not deselected:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import os
 import stat
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping, Set
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -59,7 +59,7 @@ def _skipped_paths(observation: Observation) -> Iterator[str]:
 
 
 def _targets(
-    deleted: Collection[str], rows: Mapping[str, Row], root: Path, skipped: Collection[str]
+    deleted: Collection[str], rows: Mapping[str, Row], root: Path, skipped: Set[str]
 ) -> dict[str, str]:
     """Return those `deleted` paths that have moved, each with the path in `skipped` that covers its new place."""
     by_inode = {rows[path].signature.inode: path for path in deleted if not rows[path].is_folder}
@@ -87,7 +87,7 @@ def _targets(
     return targets
 
 
-def _locations(parent: Path, paths: Collection[str]) -> Iterator[tuple[str, str]]:
+def _locations(parent: Path, paths: Set[str]) -> Iterator[tuple[str, str]]:
     """Yield each path of an issue with its path on the disk. They differ for a name that is not UTF-8."""
     yield from zip(paths, paths, strict=True)
     for directory in {parent_of(path) for path in paths if "\N{REPLACEMENT CHARACTER}" in path}:

@@ -11,14 +11,14 @@ from __future__ import annotations
 import asyncio
 import math
 import time
-from collections.abc import Awaitable, Callable, Collection, Container, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
 from peer.home.records import FolderConfig, WorkingCopy
-from peer.paths import outermost_paths, parent_of
+from peer.paths import PathLookup, outermost_paths, parent_of
 from peer.settings import Timings
 from peer.sharing.offers import Offers
 from peer.storage.ignores import is_rule_file
@@ -132,7 +132,7 @@ class Scanner:
         self,
         live: LiveCopy,
         paths: Collection[str] | None = None,
-        suspect: Container[str] = (),
+        suspect: PathLookup = frozenset(),
         *,
         may_hash: bool = True,
     ) -> None:
@@ -402,7 +402,7 @@ class Scanner:
         await asyncio.sleep(min(seconds, PAUSE_SECONDS_MAX - self._timings.rescan_seconds))
 
 
-def _allows_partial_scan(live: LiveCopy, paths: Container[str]) -> bool:
+def _allows_partial_scan(live: LiveCopy, paths: Collection[str]) -> bool:
     folder, is_present = live.synced_folder, live.local.disk.presence is Presence.PRESENT
     return (
         folder is not None and not folder.undoes_local_changes and is_present and live.copy.top not in paths

@@ -12,7 +12,7 @@ import logging
 import os
 import threading
 from collections import Counter
-from collections.abc import Collection, Container
+from collections.abc import Container, Set
 from dataclasses import dataclass, field
 from itertools import count
 from pathlib import Path
@@ -120,7 +120,7 @@ class Watches:
         if self._notifications is not None:
             self._notifications.add(directory, root)
 
-    def remove_unused(self, watched: _Watched, scan_number: int, subtrees: Container[str] | None) -> None:
+    def remove_unused(self, watched: _Watched, scan_number: int, subtrees: Set[str] | None) -> None:
         """Remove the watches in `subtrees`, or anywhere, that neither this scan nor a later one has used. Blocks."""
         with self._lock:
             unused = [directory for directory, number in watched.directories.items() if number < scan_number]
@@ -163,7 +163,7 @@ class ScanWatches:
             self.problem = _describe(error)
         return True
 
-    def finish(self, subtrees: Collection[str] | None) -> None:
+    def finish(self, subtrees: Set[str] | None) -> None:
         """End a scan of these subtrees, or of everything for None."""
         watched, earlier_problem = self._watched, self._watched.problem
         if subtrees is None:

@@ -7,7 +7,7 @@ A change has *settled* when its file has looked the same for `Timings.settle_sec
 from __future__ import annotations
 
 import math
-from collections.abc import Collection, Container, Iterable
+from collections.abc import Collection, Iterable, Set
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -85,7 +85,7 @@ class Observation(Struct):
         )
         return deleted.intersection(with_ancestors(moved))
 
-    def outside(self, subtrees: Container[str] | None) -> Observation:
+    def outside(self, subtrees: Set[str] | None) -> Observation:
         """Return what was found outside these subtrees. None stands for everything."""
         if subtrees is None:
             return Observation()
@@ -95,7 +95,7 @@ class Observation(Struct):
 
         return replace(self, **{name: remainder(getattr(self, name)) for name in _BY_PATH})
 
-    def completed_by(self, earlier: Observation, scanned: Container[str]) -> Observation:
+    def completed_by(self, earlier: Observation, scanned: Set[str]) -> Observation:
         """Complete the observation of the `scanned` subtrees with what an earlier one found elsewhere."""
         rest = earlier.outside(scanned)
         return replace(self, **{name: getattr(rest, name) | getattr(self, name) for name in _BY_PATH})
