@@ -20,7 +20,8 @@ from benchmarks.contenders.ssh import Rsync, Scp
 from benchmarks.contenders.syncthing import Syncthing
 from benchmarks.contenders.trimaran import TrimaranCommands
 from benchmarks.pair import Refused
-from benchmarks.versions import MB, MIB, Measurement, Scenarios, Trial, run_scenarios, watched_change
+from benchmarks.scenarios import MB, MIB, Measurement, Scenarios, Trial, run_scenarios
+from benchmarks.versions import watched_change
 from testkit.network_namespaces import Unavailable
 
 CONTENDERS: tuple[type[Contender], ...] = (TrimaranCommands, Rsync, Scp, Libtorrent, Syncthing)

@@ -22,7 +22,7 @@ from typing import NamedTuple
 
 from benchmarks import two_way
 from benchmarks.contenders import syncthing
-from benchmarks.versions import Measurement, Scenarios, Trial, run_scenarios
+from benchmarks.scenarios import Measurement, Scenarios, Trial, run_scenarios
 from peer.settings import DEFAULT_TIMINGS
 from testkit import network_namespaces
 from testkit.cli_users import run_as_job

@@ -19,7 +19,7 @@ from functools import partial
 from pathlib import Path
 
 from benchmarks.pair import GROUP, WAIT_SECONDS_MAX, check
-from benchmarks.versions import MIB, Measurement, Scenarios, Trial, run_scenarios, write_random
+from benchmarks.scenarios import MIB, Measurement, Scenarios, Trial, run_scenarios, write_random
 from testkit import network_namespaces
 from testkit.cli_users import Person
 from testkit.network_namespaces import Host

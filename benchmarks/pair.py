@@ -92,6 +92,13 @@ class Pair:
     def follow(self) -> None:
         run(self.receiver, "sync", "add", GROUP, str(self.arrivals), "--mode", "receive-only")
 
+    def run_on_receiver(self, *command: str) -> bytes:
+        """Run a program on the receiver's host, and return its output. Raises if the program fails."""
+        person = self.receiver
+        return subprocess.check_output(
+            [*person.host.prefix, *command], env=person.environment, timeout=WAIT_SECONDS_MAX
+        )
+
     def counters(self) -> Counters:
         """Wait until the peers are idle, and return the counters. Work after a transfer counts towards its cost."""
         deadline, before = time.monotonic() + WAIT_SECONDS_MAX, self._counters_now()

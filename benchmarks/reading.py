@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import os
 import statistics
-import subprocess
 import sys
 import tempfile
 import time
@@ -20,8 +19,8 @@ from functools import partial
 from importlib.util import find_spec
 from pathlib import Path
 
-from benchmarks.pair import GROUP, WAIT_SECONDS_MAX, Pair, check, started
-from benchmarks.versions import MB, MIB, Measurement, Scenarios, Trial, run_scenarios, write_random
+from benchmarks.pair import GROUP, Pair, check, started
+from benchmarks.scenarios import MB, MIB, Measurement, Scenarios, Trial, run_scenarios, write_random
 from testkit.network_namespaces import Unavailable
 
 COLUMNS, CHOSEN_COLUMN = 20, 7
@@ -38,14 +37,6 @@ def fresh_share(trial: Trial) -> Iterator[Pair]:
         pair.share(trial.source)
         os.sync()  # Flush the previous run's writes, so that they are not measured.
         yield pair
-
-
-def run_on_receiver(pair: Pair, *command: str) -> bytes:
-    """Run a program on the receiver's host, and return its output. Raises if the program fails."""
-    person = pair.receiver
-    return subprocess.check_output(
-        [*person.host.prefix, *command], env=person.environment, timeout=WAIT_SECONDS_MAX
-    )
 
 
 def write_table(path: Path, rows: int, rows_in_group: int) -> int:
@@ -74,8 +65,8 @@ def one_column(rows_in_group: int, trial: Trial) -> Iterator[Measurement]:
     def wire_bytes() -> float:
         with fresh_share(trial) as pair:
             before, url = pair.counters(), f"trimaran://{GROUP}/{trial.source.name}"
-            run_on_receiver(
-                pair, sys.executable, "-c", READ_COLUMN, f"c{CHOSEN_COLUMN}", url, str(trial.source)
+            pair.run_on_receiver(
+                sys.executable, "-c", READ_COLUMN, f"c{CHOSEN_COLUMN}", url, str(trial.source)
             )
             return pair.counters().since(before).wire
 
@@ -92,7 +83,7 @@ def cat(trial: Trial) -> Iterator[Measurement]:
 
     def cat_into(pair: Pair, reader: str) -> bytes:
         script = f'"$0" -m trimaran cat {GROUP}/{source.name} | {reader}'
-        return run_on_receiver(pair, "bash", "-o", "pipefail", "-c", script, sys.executable, str(source))
+        return pair.run_on_receiver("bash", "-o", "pipefail", "-c", script, sys.executable, str(source))
 
     def cat_seconds() -> float:
         with fresh_share(trial) as pair:

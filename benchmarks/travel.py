@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from benchmarks.laptop import usage_of
-from benchmarks.versions import Measurement, Scenarios, Trial, run_scenarios
+from benchmarks.scenarios import Measurement, Scenarios, Trial, run_scenarios
 from testkit.network.internet import Internet, drop
 from testkit.network.laptops import Laptop, LaptopTeam
 from testkit.network.routers import run_on

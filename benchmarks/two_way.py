@@ -20,7 +20,7 @@ from typing import NamedTuple
 
 from benchmarks import pair
 from benchmarks.contenders import syncthing
-from benchmarks.versions import MB, MIB, Measurement, Scenarios, Trial, run_scenarios, write_random
+from benchmarks.scenarios import MB, MIB, Measurement, Scenarios, Trial, run_scenarios, write_random
 from peer.settings import DEFAULT_TIMINGS
 from testkit import network_namespaces
 from testkit.network_namespaces import Unavailable

@@ -9,65 +9,37 @@ missed goal is only printed.
 
 from __future__ import annotations
 
-import argparse
+import csv
 import os
+import random
 import shutil
+import sqlite3
 import statistics
 import subprocess
 import sys
-import tempfile
 import time
 import zipfile
 import zlib
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import suppress
-from dataclasses import dataclass, field
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
-from benchmarks import results
 from benchmarks.contenders.contender import Work
 from benchmarks.contenders.ssh import Rsync
-from benchmarks.pair import WAIT_SECONDS_MAX, Counters, check, started
+from benchmarks.pair import GROUP, WAIT_SECONDS_MAX, Counters, Pair, check, run, started
+from benchmarks.scenarios import MB, MIB, Measurement, Scenarios, Trial, run_scenarios, write_random
 from peer.settings import DEFAULT_TIMINGS
 from testkit.network_namespaces import Unavailable
 from testkit.processes import ROOT, wait_until
 
-MB, MIB = 1_000_000, 1 << 20
+LINK_BYTES_PER_SECOND = 12_500_000
+ROUTES = ("get", "two-way", "mirror", "replica", "cached_path")
 WHEELS = ROOT / ".benchmarks" / "wheels"
 
 
-@dataclass(frozen=True)
-class Trial:
-    folder: Path  # An empty directory.
-    scale: float
-    rounds: int
-
-    @property
-    def source(self) -> Path:
-        return self.folder / "source"
-
-
-@dataclass(frozen=True)
-class Measurement:
-    """One measurement and its goal."""
-
-    what: str
-    measured: float | None  # None if Trimaran refused the work, which misses the goal.
-    goal: float  # An upper limit, unless `is_more_better` is set.
-    note: str = ""
-    others: Mapping[str, float] = field(default_factory=dict)  # The same measurement of other programs.
-    is_more_better: bool = False
-
-    @property
-    def is_met(self) -> bool:
-        if self.measured is None:
-            return False
-        return self.measured >= self.goal if self.is_more_better else self.measured <= self.goal
-
-
-Scenarios = dict[str, Callable[[Trial], Iterator[Measurement]]]
+type MakeVersions = Callable[[Path, Path, float], None]  # Fills two directories, at a scale.
 
 
 class RsyncCompressed(Rsync):
@@ -82,8 +54,8 @@ class RsyncCompressed(Rsync):
         return [self.work.folder / "by-rsync"]
 
 
-def unpack(trial: Trial, release: str) -> None:
-    """Replace the source with the files of a release's wheel. A scale below 1 selects files by a hash of the name."""
+def unpack(release: str, folder: Path, scale: float) -> None:
+    """Write the files of a release's wheel. A scale below 1 selects files by a hash of the name."""
     cache = WHEELS / release
     if not any(cache.glob("*.whl")):
         command = [sys.executable, "-m", "pip", "download", release, "--dest", str(cache), "--no-deps"]
@@ -91,46 +63,111 @@ def unpack(trial: Trial, release: str) -> None:
         result = subprocess.run(command, capture_output=True, text=True, check=False)
         if result.returncode:
             raise Unavailable(f"pip cannot download {release}: {result.stderr.strip()}")
-    shutil.rmtree(trial.source, ignore_errors=True)
     with zipfile.ZipFile(next(cache.glob("*.whl"))) as wheel:
-        names = [name for name in wheel.namelist() if zlib.crc32(name.encode()) < trial.scale * 2**32]
-        wheel.extractall(trial.source, names)
+        names = [name for name in wheel.namelist() if zlib.crc32(name.encode()) < scale * 2**32]
+        wheel.extractall(folder, names)
 
 
-def write_random(path: Path, size_bytes: int) -> None:
-    path.parent.mkdir(parents=True, exist_ok=True)
-    with path.open("wb") as file:
-        for start in range(0, size_bytes, MIB):
-            file.write(os.urandom(min(MIB, size_bytes - start)))
+def releases(old: str, new: str) -> MakeVersions:
+    def make(first: Path, second: Path, scale: float) -> None:
+        unpack(old, first, scale)
+        unpack(new, second, scale)
+
+    return make
 
 
-def next_release(old: str, new: str, trial: Trial) -> Iterator[Measurement]:
-    """Compare the traffic for updating one release of a package to the next with that of `rsync -z`."""
+def table_rows(scale: float) -> list[tuple[int, str, float]]:
+    rng = random.Random(1)
+    words = ["".join(rng.choices("aeiostnrlcdm", k=rng.randint(3, 9))) for _ in range(20_000)]
+    return [(key, " ".join(rng.choices(words, k=12)), rng.random()) for key in range(int(500_000 * scale))]
+
+
+def databases(first: Path, second: Path, scale: float) -> None:
+    """Write a SQLite database, and a copy in which one row in 200 is updated."""
+    with closing(sqlite3.connect(first / "data.db")) as database, database:
+        database.execute("CREATE TABLE items (key INTEGER PRIMARY KEY, text, score)")
+        database.executemany("INSERT INTO items VALUES (?, ?, ?)", table_rows(scale))
+    with closing(sqlite3.connect(shutil.copy(first / "data.db", second))) as database, database:
+        database.execute("UPDATE items SET score = score / 3 WHERE CAST(score * 1e6 AS INT) % 200 = 0")
+
+
+def tables(first: Path, second: Path, scale: float) -> None:
+    """Write a CSV file, and a copy in which one row in 200 is deleted, and as many are appended."""
+    rows, rng = table_rows(scale), random.Random(2)
+    added = len(rows) // 200
+    kept = [row for row in rows[:-added] if rng.randrange(200)]
+    for folder, content in ((first, rows[:-added]), (second, kept + rows[-added:])):
+        with (folder / "data.csv").open("w", newline="") as file:
+            csv.writer(file).writerows(content)
+
+
+def follow(pair: Pair, source: Path, route: str) -> Callable[[], Path | None]:
+    """Let the receiver follow a share. Return a function that delivers a version, and returns the receiver's copy."""
+    shared, copy = f"{GROUP}/{source.name}", pair.arrivals / source.name
+    pair.arrivals.mkdir()
+    if route == "two-way":  # The device that has received the folder is the one that edits it.
+        shutil.copytree(source, copy)
+        shutil.rmtree(source)
+        run(pair.receiver, "sync", "add", shared, str(copy))
+        run(pair.sharer, "sync", "add", shared, str(source))
+    else:
+        pair.share(source)
+    if route == "mirror":
+        run(pair.receiver, "sync", "add", shared, str(copy), "--mode", "mirror")
+    elif route == "replica":
+        run(pair.receiver, "replica", "add", GROUP, str(pair.arrivals))
+
+    def deliver() -> Path | None:
+        if route != "two-way":
+            pair.share(source, "--replace", *["--wait"] * (route == "replica"))
+        if route == "get":
+            pair.get(source.name, "--replace")
+        elif route == "cached_path":
+            code = f"import trimaran; print(trimaran.cached_path({shared!r}))"
+            return Path(pair.run_on_receiver(sys.executable, "-c", code).decode().strip())
+        elif route == "replica":
+            return None  # `--wait` has checked it.
+        else:
+            for person in (pair.sharer, pair.receiver):
+                run(person, "sync", "wait", shared)
+        return copy
+
+    return deliver
+
+
+def next_version(make: MakeVersions, routes: Sequence[str], trial: Trial) -> Iterator[Measurement]:
+    """Compare the traffic for a new version with that of `rsync -z`, with default settings at 100 Mbit/s."""
     if reason := Rsync.missing():
         raise Unavailable(reason)
-    source = trial.source
-    unpack(trial, old)
-    with started(trial.folder, {"TRIMARAN_COMPRESS": "always"}) as pair:
-        rsync = RsyncCompressed(
-            Work(source, 0, trial.folder, [pair.sharer.host], [pair.receiver.host], pair.bridge)
-        )
-        try:
-            rsync.start()
-            rsync.go()
-            pair.share(source)
-            pair.get(source.name)
-            unpack(trial, new)
+    old, new = trial.folder / "old", trial.folder / "new"
+    for folder in (old, new):
+        folder.mkdir()
+    make(old, new, trial.scale)
+    for route in routes:
+        folder = trial.folder / route
+        source = shutil.copytree(old, folder / "source")
+        with started(folder, link_bytes_per_second=LINK_BYTES_PER_SECOND) as pair:
+            rsync = RsyncCompressed(
+                Work(new, 0, folder, [pair.sharer.host], [pair.receiver.host], pair.bridge)
+            )
+            shutil.copytree(old, rsync.targets()[0])
+            deliver = follow(pair, source, route)
+            deliver()
             before = pair.counters()
-            rsync.go()
+            try:
+                rsync.start()
+                rsync.go()
+            finally:
+                rsync.stop()
             between = pair.counters()
-            pair.share(source, "--replace")
-            pair.get(source.name, "--replace")
+            subprocess.run(
+                ["rsync", "-rc", "--delete", "--exclude=.trimaran*", f"{new}/", source], check=True
+            )
+            copy = deliver()
             ours, theirs = pair.counters().since(between).wire / MB, between.since(before).wire / MB
-        finally:
-            rsync.stop()
-        check(source, rsync.targets()[0])
-        check(source, pair.arrivals / source.name)
-    yield Measurement("MB on the wire", ours, 2 * theirs + 0.5, others={"rsync -z": theirs})
+            for found in filter(None, (copy, rsync.targets()[0])):
+                check(new, found)
+        yield Measurement(f"MB on the wire, by {route}", ours, theirs / 2, others={"rsync -z": theirs})
 
 
 class ChangeCost(NamedTuple):
@@ -227,58 +264,14 @@ def large_file(trial: Trial) -> Iterator[Measurement]:
 
 
 SCENARIOS: Scenarios = {
-    "django": partial(next_release, "django==5.1.3", "django==5.1.4"),
-    "scipy": partial(next_release, "scipy==1.14.0", "scipy==1.14.1"),
+    "database": partial(next_version, databases, ROUTES),
+    "table": partial(next_version, tables, ["get"]),
+    "django": partial(next_version, releases("django==5.1.3", "django==5.1.4"), ["get", "two-way"]),
+    "scipy": partial(next_version, releases("scipy==1.14.0", "scipy==1.14.1"), ["get"]),
+    "pillow": partial(next_version, releases("pillow==11.1.0", "pillow==11.2.1"), ["get"]),
     "one-byte": one_byte,
     "large-file": large_file,
 }
-
-
-def row_of(scenario: str, figure: Measurement) -> dict[str, Any]:
-    return {
-        "scenario": scenario,
-        "what": figure.what,
-        "measured": None if figure.measured is None else round(figure.measured, 3),
-        "goal": round(figure.goal, 3),
-        "is_more_better": figure.is_more_better,
-        "verdict": "met" if figure.is_met else "missed",
-        "others": {name: round(value, 3) for name, value in figure.others.items()},
-        "note": figure.note,
-    }
-
-
-def run_scenarios(module: str, about: str, scenarios: Scenarios) -> int:
-    """Parse the command line and run the selected scenarios. Other benchmarks use this too.
-
-    Each scenario has its own results file, so that it can be repeated alone.
-    """
-    parser = argparse.ArgumentParser(prog=f"python -m benchmarks.{module}", description=about.splitlines()[0])
-    parser.add_argument("--only", default="", help=f"comma-separated subset of {','.join(scenarios)}")
-    parser.add_argument("--scale", type=float, default=1.0)
-    parser.add_argument("--rounds", type=int, default=3, help="repetitions in scenarios that report medians")
-    parser.add_argument("--keep", default=module, help="prefix of the results files; empty to save nothing")
-    options = parser.parse_args()
-    chosen = options.only.split(",") if options.only else list(scenarios)
-    if unknown := set(chosen) - set(scenarios):
-        parser.error(f"no such scenario: {', '.join(sorted(unknown))}")
-    has_failed = False
-    for name in chosen:
-        rows = []
-        with tempfile.TemporaryDirectory(prefix="trimaran-bench-") as folder:
-            try:
-                for figure in scenarios[name](Trial(Path(folder), options.scale, options.rounds)):
-                    rows.append(row_of(name, figure))
-                    print(rows[-1], flush=True)
-            except Unavailable as reason:
-                print(f"{name}: skipped: {reason}", file=sys.stderr)
-            except (RuntimeError, OSError, subprocess.SubprocessError) as error:
-                has_failed = True
-                print(f"{name}: failed: {error}", file=sys.stderr)
-            else:
-                if options.keep:
-                    note = f"scale {options.scale}, {options.rounds} rounds"
-                    results.keep(f"{options.keep}-{name}", rows, note)
-    return 1 if has_failed else 0
 
 
 if __name__ == "__main__":

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from benchmarks import report, results
+from benchmarks.scenarios import Measurement, row_of
 from benchmarks.swarm import SCENARIOS, Scenario
-from benchmarks.versions import Measurement, row_of
 from testkit.processes import Process, wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
