@@ -117,9 +117,10 @@ bench: $(VENV)/.test-tools ## Run the benchmarks (about two hours; see docs/benc
 	$(BIN)/python -m benchmarks.two_way
 	$(BIN)/python -m benchmarks.laptop
 	$(BIN)/python -m benchmarks.travel
+	$(BIN)/python -m benchmarks.versions
+	$(BIN)/python -m benchmarks.survey
 	$(BIN)/python -m benchmarks.report
 	$(BIN)/python -m benchmarks.swarm $(if $(FULL),--full)
-	$(BIN)/python -m benchmarks.versions
 	$(BIN)/python -m benchmarks.reading
 	$(BIN)/python -m benchmarks.models
 	$(BIN)/python -m benchmarks.consensus $(if $(FULL),,--rounds 2 --trials 5)

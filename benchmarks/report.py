@@ -1,4 +1,4 @@
-"""Writes the latest saved results of the goals, two-way and laptop benchmarks into docs/benchmarks.md, with a chart.
+"""Writes the latest saved results of the benchmarks in `TITLES` into docs/benchmarks.md, with a chart.
 
     python -m benchmarks.report
 
@@ -35,6 +35,22 @@ TITLES = {
         "idle": "10,000 unchanged files",
     },
     "laptop": {"commands": "`ls` from a terminal, without `start`", "idle": "A home's only tracker, idle"},
+    "versions": {
+        "database": "SQLite, one row in 200 updated",
+        "table": "CSV, one row in 200 deleted and as many appended",
+        "django": "Django 5.1.3 to 5.1.4",
+        "scipy": "SciPy 1.14.0 to 1.14.1",
+        "pillow": "Pillow 11.1.0 to 11.2.1",
+        "one-byte": "One byte in a 2 GB folder",
+        "large-file": "A file of 512 MiB",
+    },
+    "survey": {
+        "separate-files": "Separate files",
+        "reads": "Cold reads through fsspec, 50 ms",
+        "large-share": "A large share",
+        "history": "History",
+        "rename": "Renaming in a two-way folder",
+    },
     "travel": {
         "bad-network": "800 ms round trips and 5 % loss",
         "lid": "The leader's lid closes",

@@ -128,7 +128,7 @@ def follow(pair: Pair, source: Path, route: str) -> Callable[[], Path | None]:
         elif route == "replica":
             return None  # `--wait` has checked it.
         else:
-            for person in (pair.sharer, pair.receiver):
+            for person in (pair.sharer, pair.receiver)[route == "mirror" :]:
                 run(person, "sync", "wait", shared)
         return copy
 

@@ -87,6 +87,17 @@ def test_a_column_and_a_whole_file_are_read(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
+def test_a_new_version_is_measured_by_every_route(tmp_path: Path) -> None:
+    output = output_of(tmp_path, "benchmarks.versions --only database,table --scale 0.02 --keep=")
+    assert output.count("'rsync -z'") == 6
+
+
+@pytest.mark.long
+def test_small_operations_are_surveyed(tmp_path: Path) -> None:
+    assert output_of(tmp_path, "benchmarks.survey --scale 0.02 --rounds 1 --keep=").count("'verdict'") == 17
+
+
+@pytest.mark.long
 def test_a_fleet_loads_a_model(tmp_path: Path) -> None:
     assert output_of(tmp_path, "benchmarks.models --scale 0.01 --rounds 1 --keep=").count("'verdict'") == 4
 
