@@ -152,7 +152,7 @@ def opened(folder: Path) -> Iterator[Office]:
                 stack.callback(team.shell, name, "trimaran stop")
             team.shell(
                 "ana",
-                f"trimaran start --name ana --base-port {17000 + 100 * number}; trimaran group create crew",
+                f"trimaran start --name ana --base-port {17000 + 1000 * number}; trimaran group create crew",
             )
             for name in NAMES[1:]:
                 invite = team.shell("ana", "trimaran invite create crew").strip()
