@@ -9,7 +9,6 @@ the same as in the versions benchmark.
 
 from __future__ import annotations
 
-import json
 import random
 import statistics
 import sysconfig
@@ -193,9 +192,11 @@ def history(trial: Trial) -> Iterator[Measurement]:
 
         def log(team: Team, turn: int) -> float:
             started_at = time.perf_counter()
-            found = json.loads(team.shell("far", f"trimaran log crew/work{turn} --json"))
-            if found["warnings"] and team is office.teams["Trimaran"]:
-                raise RuntimeError(f"the log is incomplete: {found['warnings']}")
+            warnings = team.shell(
+                "far", f"trimaran log crew/work{turn} 2>&1 >/dev/null | grep -i warning || true"
+            )
+            if warnings and team is office.teams["Trimaran"]:
+                raise RuntimeError(f"the log is incomplete: {warnings}")
             return time.perf_counter() - started_at
 
         yield compare(office, trial.rounds, f"the first `log` of {versions} versions, 50 ms", log, {})
