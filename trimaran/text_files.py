@@ -16,9 +16,24 @@ class NotTextError(ValueError):
 
 def read_text_file(path: Path) -> str:
     """Raises `OSError` and `NotTextError`."""
+    return decode_text(_read_bytes(path))
+
+
+def read_utf8_file(path: Path) -> str:
+    """Read a file that Trimaran writes, and to which an editor may have added a byte order mark.
+
+    Raises `OSError` and `NotTextError`.
+    """
+    try:
+        return _read_bytes(path).decode().removeprefix("\ufeff")
+    except UnicodeDecodeError:
+        raise NotTextError("its encoding is not UTF-8") from None
+
+
+def _read_bytes(path: Path) -> bytes:
     # On Windows, a plain `open` fails while another program replaces the file.
     with open(path, "rb", opener=lambda *_: open_for_reading(path)) as file:
-        return decode_text(file.read())
+        return file.read()
 
 
 def decode_text(data: bytes) -> str:

@@ -12,7 +12,7 @@ from trimaran.home import CONFIG_FILE, saved_ca_path
 from trimaran.settings import HomeOptions, is_same_ca, load_home_options, saved_settings
 from trimaran.system.durable_files import write_durably
 from trimaran.system.ownership import make_private_folder
-from trimaran.text_files import read_text_file
+from trimaran.text_files import read_utf8_file
 
 _HEADING = "# Written by Trimaran. Options and environment variables override this file.\n"
 _writing = threading.Lock()
@@ -23,7 +23,7 @@ def save_settings(home: Path, **settings: object) -> Path:
     path = home / CONFIG_FILE
     make_private_folder(home, parents=True)
     with _writing:
-        document = tomlkit.parse(read_text_file(path) if path.exists() else _HEADING)
+        document = tomlkit.parse(read_utf8_file(path) if path.exists() else _HEADING)
         for key, value in settings.items():
             if value is None:
                 document.pop(key, None)

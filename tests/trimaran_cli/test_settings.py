@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from pathlib import Path
 from typing import Any
 
@@ -86,8 +87,24 @@ def test_a_broken_file_is_a_usage_error(tmp_path: Path, content: str, says: str)
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "cp1252"])
-def test_a_file_from_windows_is_read_and_can_be_changed(tmp_path: Path, encoding: str) -> None:
+def test_a_named_file_from_windows_is_read(tmp_path: Path, encoding: str) -> None:
+    (named := tmp_path / "named.toml").write_bytes('cache_dir = "Gehälter"\r\n'.encode(encoding))
+    common = parsed("status", "--home", str(tmp_path), "--trackers", "a:1", "--config", str(named))["common"]
+    assert peer_settings(common).cache_root == tmp_path / "Gehälter"
+
+
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "cp1252"])
+def test_the_error_for_a_home_s_file_in_another_encoding_names_the_cause(
+    tmp_path: Path, encoding: str
+) -> None:
     (tmp_path / "config.toml").write_bytes('cache_dir = "Gehälter"\r\n'.encode(encoding))
+    with pytest.raises(TrimaranError, match=r"config\.toml .* encoding is not UTF-8") as caught:
+        parsed("status", "--home", str(tmp_path))
+    assert caught.value.exit_code is Exit.USAGE
+
+
+def test_a_home_s_file_from_notepad_is_read_and_can_be_changed(tmp_path: Path) -> None:
+    (tmp_path / "config.toml").write_bytes('cache_dir = "Gehälter"\r\n'.encode("utf-8-sig"))
     settings_file.save_settings(tmp_path, trackers="a:1")
     typed = peer_settings(parsed("status", "--home", str(tmp_path))["common"])
     assert (typed.cache_root, typed.trackers) == (tmp_path / "Gehälter", ("https://a:1",))
@@ -182,3 +199,11 @@ def test_new_addresses_replace_those_that_were_written_by_hand(tmp_path: Path, w
         file.read_text().replace("s=[", "s = [")
         == '# mine\nlimit_upload = "1M"\ntrackers = ["https://b:1"]\nlimit_download = "2M"\n'
     )
+
+
+def test_reading_a_home_s_file_loads_no_encoding_detector(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    settings_file.save_settings(tmp_path, trackers="a:1")
+    monkeypatch.setitem(sys.modules, "chardet", None)  # It would slow down every command.
+    assert parsed("status", "--home", str(tmp_path))["common"].tracker_urls == ("https://a:1",)
