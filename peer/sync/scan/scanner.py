@@ -274,7 +274,9 @@ class Scanner:
         local.note_scan(found, started_at)
         if folder is not None and folder.publishes:
             settle_seconds = self._timings.settle_seconds
-            local.record(found, now, settle_seconds, folder.busy_timeout_seconds)
+            local.record(
+                found, now, settle_seconds, folder.busy_timeout_seconds, self._timings.debounce_seconds
+            )
             if local.disk.busy:
                 self.schedule(live, (), local.next_check_at(now, settle_seconds) - now)
             # Closing a file causes no event on Windows.

@@ -7,6 +7,7 @@ A change has *settled* when its file has looked the same for `Timings.settle_sec
 from __future__ import annotations
 
 import math
+import time
 from collections.abc import Collection, Iterable, Set
 from dataclasses import dataclass, field
 from typing import Final
@@ -109,6 +110,11 @@ class _Timing(Struct):
     left_out_since: float = math.inf  # When a publish first left it out because of a conflict.
 
 
+def _age_seconds(change: Change) -> float:
+    """Return the time since a change was made, or 0 if that is unknown."""
+    return max(0.0, time.time() - change.ctime_ns / 1e9) if isinstance(change, ScannedFile) else 0.0
+
+
 @dataclass
 class LocalState:
     """What the scans have found out about one working copy."""
@@ -138,13 +144,18 @@ class LocalState:
         }
 
     def record(
-        self, found: Observation, now: float, settle_seconds: float, busy_timeout_seconds: float
+        self,
+        found: Observation,
+        now: float,
+        settle_seconds: float,
+        busy_timeout_seconds: float,
+        debounce_seconds: float = 0.0,
     ) -> None:
         """Store a complete observation, and split its changes into `disk.changes` and `disk.busy`.
 
         A change is ready if it has looked the same for `settle_seconds`, or has kept changing for
         `busy_timeout_seconds`. Ready changes may still be delayed to keep related changes in one version.
-        `now` is monotonic.
+        `now` is monotonic. Up to `debounce_seconds` before it count too, if a file's ctime shows no change in them.
         """
         assert_on_event_loop()
         before, self.observation = (
@@ -154,7 +165,8 @@ class LocalState:
         timings = {path: self._timings.get(path) or _Timing(now, now) for path in found.changes}
         for path, change in found.changes.items():
             if before.changes.get(path) != change:
-                timings[path].stable_since = now
+                # The limit keeps a coarse or remote clock from shortening the settling time by more.
+                timings[path].stable_since = now - min(_age_seconds(change), debounce_seconds)
         self._timings = timings
         quiet = {path for path, timing in timings.items() if now - timing.stable_since >= settle_seconds}
         overdue = {

@@ -11,6 +11,8 @@ import pytest
 
 from peer.manifest import BusyPath, FileEntry, FolderEntry, LinkEntry, Manifest
 from peer.storage.plan import FOLDER_ROW
+from peer.storage.rows import Signature
+from peer.storage.tree_walk import ScannedFile
 from peer.sync.state.local_state import Change, LocalState, Observation
 from testkit.files import arrives, names, read, write
 from testkit.peers.devices import Devices, fails, fast
@@ -89,6 +91,19 @@ def test_no_deletion_is_published_while_another_one_has_not_settled() -> None:
     local.record(Observation(changes=early), 0, 2, 60)
     local.record(Observation(changes={**early, "top/deleted later": None}), 5, 2, 60)
     assert set(local.disk.changes) == {"top/new"}
+
+
+@pytest.mark.parametrize(("age_seconds", "settled_at"), [(-60, 102), (0.125, 101.875), (60, 101.75)])
+def test_the_settling_time_counts_from_a_change_within_the_debounce(
+    monkeypatch: pytest.MonkeyPatch, age_seconds: float, settled_at: float
+) -> None:
+    monkeypatch.setattr("time.time", lambda: 1000 + age_seconds)
+    local = LocalState()
+    found = Observation(changes={"top/file": ScannedFile(Signature(1, 1, 1), ctime_ns=1000 * 10**9)})
+    for now, is_settled in ((100, False), (settled_at - 0.01, False), (settled_at, True)):
+        local.record(found, now, 2, 60, debounce_seconds=0.25)
+        assert bool(local.disk.changes) == is_settled
+        assert is_settled or local.next_check_at(now, 2) == settled_at
 
 
 async def test_excluded_files_do_not_dilute_a_mass_deletion(devices: Devices, tmp_path: Path) -> None:
