@@ -52,6 +52,7 @@ class SwarmConnection:
         self.is_relayed = False  # This peer opened the connection through the relay.
         self.is_leaving = False  # One side is closing the connection deliberately.
         self.is_introduced = False  # The remote peer was advertised to other peers by PEX.
+        self.is_released = False  # The remote peer has said that none of its peers lacks a piece.
         self.is_closed = False
         self._socket = socket
         self._frames: asyncio.Queue[bytes] = asyncio.Queue(FRAMES_WAITING_MAX)

@@ -356,6 +356,7 @@ class SwarmConnections:
                 swarm.feed(ev.Have(connection.peer_id, new))
                 if connection.have == swarm.all_pieces:
                     self._peer_exchange.introduce_second_seeder(swarm, connection)
+                    self._peer_exchange.release_seeders(swarm)
         elif isinstance(frame, PexFrame):
             self._on_pex(swarm, connection, frame.peers)
         elif isinstance(frame, TokenFrame):
@@ -367,6 +368,7 @@ class SwarmConnections:
             raise FrameError("a second hello")
 
     def _on_pex(self, swarm: Swarm, connection: SwarmConnection, peers: list[PexPeer]) -> None:
+        connection.is_released = not peers
         for peer in peers:
             addresses, user = tuple(peer.addresses), connection.user
             swarm.feed(ev.PeerJoined(peer.peer_id, addresses, peer.complete, unverified=True, named_by=user))

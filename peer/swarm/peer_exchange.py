@@ -45,6 +45,13 @@ class PeerExchange:
             for connection in others:
                 connection.send(frame)
 
+    def release_seeders(self, swarm: Swarm) -> None:
+        """Send an empty list if no connected peer lacks a piece, so that one that stays only to help can leave."""
+        connections = swarm.connections.values()
+        if swarm.is_complete and all(connection.have == swarm.all_pieces for connection in connections):
+            for connection in connections:
+                connection.send(encode(PexFrame([])))
+
     def introduce_newcomers(self, swarm: Swarm) -> None:
         """Advertise the peers that connected since the last call to a random sample of the other peers.
 
