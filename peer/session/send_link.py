@@ -92,6 +92,13 @@ class LinkSession(LocalSession):
     def _record_piece(self, peer_id: str, index: int) -> None:
         self._sent[peer_id] = self._sent.pop(peer_id, 0) | 1 << index
         evict_oldest(self._sent, RECEIVERS_MAX)
+        self._remember_connections()  # A quick download can begin and end between two calls of `receivers`.
+
+    def _remember_connections(self) -> None:
+        for swarm in self.engine.swarms if self.engine else ():
+            for connection in swarm.connections.values():
+                self._connections[connection.peer_id] = connection, swarm.pieces
+        evict_oldest(self._connections, RECEIVERS_MAX)
 
     async def close(self) -> None:
         await super().close()
@@ -118,12 +125,17 @@ class LinkSession(LocalSession):
             addresses=tuple(engine.agent.announcer.addresses) or (f"https://127.0.0.1:{self.port}",),
         )
 
+    def may_be_needed(self) -> bool:
+        """Return whether a connected peer may still send others here, after this peer's download is complete."""
+        assert self.engine is not None
+        connections = [
+            connection for swarm in self.engine.swarms for connection in swarm.connections.values()
+        ]
+        return bool(connections) and not any(connection.is_released for connection in connections)
+
     def receivers(self) -> list[Recipient]:
         """Return the connected peers, and those that have left since the previous call of this method."""
-        assert self.engine is not None
-        for swarm in self.engine.swarms:
-            for connection in swarm.connections.values():
-                self._connections[connection.peer_id] = connection, swarm.pieces
+        self._remember_connections()
         receivers = [
             Recipient(
                 peer_id=connection.peer_id,
