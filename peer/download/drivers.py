@@ -80,7 +80,7 @@ class Drivers:
         self.update_budgets()
         driver.ask_first([peer for peer in answered.all() if peer.complete])
         self._peer_discovery.add_peers(driver, answered.peers)
-        self._peer_discovery.find(driver)
+        driver.find_peers()
         return driver
 
     async def stop(self, driver: DownloadDriver) -> None:
