@@ -45,7 +45,9 @@ async def publish_manifest(
     # If this content was withdrawn earlier, a check of the offers that is still running would withdraw it
     # again.
     await offers.wait_for_withdrawals(group)
-    await asyncio.to_thread(store.save_manifest, manifest)
+    # A working copy has saved it before its pending version.
+    if await asyncio.to_thread(store.touch_manifest, manifest.id) is None:
+        await asyncio.to_thread(store.save_manifest, manifest)
     # A read on this device may learn of the version before the response arrives, and no other peer has the
     # manifest.
     store.fetched.append((group, manifest.id))
