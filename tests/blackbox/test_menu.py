@@ -373,6 +373,7 @@ def test_closing_the_terminal_stops_the_idle_daemon(
     cluster: Cluster, terminal: Callable[..., Terminal], tmp_path: Path
 ) -> None:
     ana = Person(cluster.options, tmp_path / "home", "closing-ana")
+    ana.environment["CI"] = "true"  # Otherwise the process of an idle daemon lingers.
     ana.ok("register", ana.name)
     menu: Terminal = terminal(
         ana.environment | {"TRIMARAN_HOME": str(tmp_path / "other")}, "--home", str(ana.home)
@@ -415,8 +416,8 @@ def test_progress_on_a_terminal(cluster: Cluster, terminal: Callable[..., Termin
         again.expect(DOWNLOAD_RESULT)
         assert again.exit_code() == 0
         assert "not seeding" in again.seen
-        # The daemon's process lingers after a typed command, but serves nothing, and a script's command ends it.
-        assert ben.ok("status")["listen"] is None
+        # The daemon's process lingers after a command, but serves nothing, and a CI job's command ends it.
+        assert ben.ok("status", environment={"CI": "true"})["listen"] is None
         assert not ben.has_daemon()
         assert (tmp_path / "out" / "big").read_bytes() == source.read_bytes()
     finally:

@@ -79,10 +79,11 @@ def test_a_new_pod_prints_a_path_and_serves_the_cache_that_it_has_inherited(
     for pod in (old, new):
         pod.cli.variables["TRIMARAN_CACHE_DIR"] = str(tmp_path / "volume")
     ana.share(write_files(ana.folder / "model", {"weights": "first"}))
+    old.cli.variables["CI"] = "true"
     printed = old.cli.run("cache", "path", "crew/model").stdout
     directory = Path(printed.removesuffix("\n"))
     assert (directory / "weights").read_text() == "first" and (directory.parent / PROTECTED).exists()
-    assert lock_holder(old.home) is None, "a script leaves no process behind"
+    assert lock_holder(old.home) is None, "a CI job leaves no process behind"
     ana.stop()
 
     assert new.cli.answer("cache", "path", "crew/model@1/weights")["path"] == str(directory / "weights")

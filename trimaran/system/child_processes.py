@@ -96,10 +96,18 @@ def child_options(environment: Mapping[str, str] | None = None) -> ChildOptions:
 
 
 def environment_digest() -> str:
-    """Return a hash of the interpreter, groups, umask and variables that a child of this process would get."""
+    """Return a hash of the interpreter, groups, umask, namespaces and variables that a child of this process would get."""
     variables = sorted(item for item in child_options()["env"].items() if item[0] not in _SHELL_VARIABLES)
-    inherited = (_interpreter(), _groups(), reported_umask(), variables)
+    inherited = (_interpreter(), _groups(), reported_umask(), _namespaces(), variables)
     return hashlib.sha256(ascii(inherited).encode()).hexdigest()
+
+
+def _namespaces() -> list[str]:
+    """Return the Linux namespaces that decide which files and hosts this process sees. Containers may share a home."""
+    try:
+        return [os.readlink(f"/proc/self/ns/{kind}") for kind in ("mnt", "net", "user")]  # noqa: PTH115
+    except OSError:
+        return []
 
 
 def _groups() -> list[int]:

@@ -22,6 +22,7 @@ _ALTERNATIVES: Final[dict[Feature, tuple[str, str]]] = {
 
 MISSING_FEATURES: frozenset[Feature] = frozenset(_ALTERNATIVES if sys.platform == "win32" else ())
 WATCHES_EACH_DIRECTORY: Final = sys.platform == "linux"  # Other systems report the changes in a whole tree.
+MOVES_OPEN_FOLDERS: Final = sys.platform != "win32"  # Windows cannot rename a folder that has an open file.
 # Without the permission "Local Network", a connection to a private address fails with EHOSTUNREACH (Apple's TN3179).
 GUARDS_LOCAL_NETWORK: Final = sys.platform == "darwin"
 

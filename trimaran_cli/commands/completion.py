@@ -129,7 +129,7 @@ def names(command: str, previous: str, typed: str = "", /, *, common: CommonOpti
     matches = [name for name in found if name.startswith(typed) and name.isprintable() and name[0] != "-"]
     for name in matches[:NAMES_MAX]:
         print(name)
-    release_daemons(is_interactive=True)
+    release_daemons()
 
 
 def _current_shell() -> Literal["bash", "zsh", "fish", "powershell"]:

@@ -1,10 +1,12 @@
-"""After a command from a terminal, the daemon's process stays for the next command, and affects nothing else."""
+"""After a command, the daemon's process stays for the next command, and affects nothing else."""
 
 from __future__ import annotations
 
+import os
 import shlex
 import shutil
 import stat
+import subprocess
 import sys
 from collections.abc import Callable
 
@@ -78,13 +80,48 @@ def test_a_foreground_daemon_takes_over(ben: Person) -> None:
         foreground.stop()
 
 
-@pytest.mark.parametrize("line", ["CI=true trimaran config", 'sh -c "trimaran config; exit"'])
-def test_a_ci_job_or_a_script_on_a_terminal_leaves_nothing_behind(
-    person: Callable[[str], Person], line: str
-) -> None:
+def test_a_ci_job_leaves_nothing_behind(person: Callable[[str], Person]) -> None:
     cho = person("cho")
-    typed(cho, line)
+    typed(cho, "CI=true trimaran config")
     assert (cho.home / "peer.log").exists() and daemon_of(cho) is None
+
+
+def script(user: Person, line: str) -> None:
+    """Run a line without a terminal, and wait until its output and another inherited pipe are closed."""
+    subprocess.run(
+        ["sh", "-ec", f"exec 7>&1; {line}".replace("trimaran", TRIMARAN)],
+        env=user.environment | {"CI": "", "HOME": str(user.home.parent)},
+        cwd=user.home.parent,
+        capture_output=True,
+        check=True,
+        timeout=120,
+    )
+
+
+def test_the_commands_of_a_script_share_a_process_until_its_home_is_moved(
+    person: Callable[[str], Person],
+) -> None:
+    dia = person("dia")
+    script(dia, "trimaran config")
+    pid = daemon_of(dia)
+    script(dia, "trimaran config")
+    assert pid is not None and daemon_of(dia) == pid
+    dia.home.rename(dia.home.with_name("moved"))
+    wait_until(lambda: not processes.is_running(pid), 60, "the exit of the moved home's daemon")
+    assert not dia.home.exists()
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="this needs root")
+def test_a_script_uses_no_process_of_another_container_and_can_unmount_a_home(
+    person: Callable[[str], Person],
+) -> None:
+    eve = person("eve")
+    script(eve, "unshare --mount trimaran config")
+    pid = daemon_of(eve)
+    script(eve, "unshare --mount trimaran config")
+    assert pid is not None and daemon_of(eve) not in (pid, None)
+    steps = "mkdir disk; mount -t tmpfs none disk; trimaran config --home disk/home; umount disk"
+    script(eve, f'unshare --mount sh -ec "{steps}"')
 
 
 def test_the_process_exits_later_and_spares_the_daemon_of_a_new_home(person: Callable[[str], Person]) -> None:

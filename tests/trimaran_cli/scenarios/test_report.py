@@ -9,6 +9,7 @@ import secrets
 import signal
 import sqlite3
 from contextlib import closing
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -140,7 +141,7 @@ def test_the_report_has_no_credential(tmp_path: Path) -> None:
 @pytest.mark.long
 def test_the_report_of_a_stopped_daemon_leaves_it_stopped(user: Person) -> None:
     user.answer("stop")
-    report = report_of(user)
+    report = report_of(replace(user, variables=user.variables | {"CI": "true"}))
     assert '"daemon_before_this_report": "not running"' in report and "the daemon has stopped" in report
     assert lock_holder(user.home) is None
 
