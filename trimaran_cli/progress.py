@@ -103,6 +103,12 @@ class ProgressDisplay:
                 if self._bars is not None and not self._bars.finished:
                     self._show()
 
+    def remove(self, group: str, name: str) -> None:
+        """Remove the bar of a transfer that has ended."""
+        self._swarms.pop((group, name), None)
+        if (task := self._tasks.pop((group, name), None)) is not None and self._bars is not None:
+            self._bars.remove_task(task)
+
     def update(self, progress: Progress) -> None:
         if self._waits is not None:
             self._waits.update(progress)

@@ -13,6 +13,21 @@ from testkit.cli_users import Person, install_startup_code
 from testkit.network.ports import free_base_port
 
 
+def test_many_paths_create_one_group_and_are_reported_in_order(
+    person: Callable[[str], Person], tmp_path: Path
+) -> None:
+    paths = [tmp_path / name for name in ("id_ed25519", *(f"file{number}" for number in range(12)))]
+    for path in paths:
+        path.write_text(path.name)
+    zoe = person("zoe")
+    zoe.answer("start", "--name", "zoe", "--base-port", str(free_base_port(1)))
+    done = zoe.run("share", *map(str, paths), "--group", "new", "--json")
+    zoe.answer("stop")
+    results = [json.loads(line) for line in done.stdout.splitlines()]
+    assert (done.returncode, [result["name"] for result in results]) == (2, [path.name for path in paths[1:]])
+    assert sum(result["is_group_new"] for result in results) == 1
+
+
 def test_several_paths_go_to_the_only_group(
     ana: Person, person: Callable[[str], Person], tmp_path: Path
 ) -> None:

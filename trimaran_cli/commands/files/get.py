@@ -2,8 +2,7 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Callable, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -12,7 +11,7 @@ from typing import Annotated
 import msgspec
 from cyclopts import Parameter
 
-from trimaran.errors import Exit, TrimaranError, usage_error
+from trimaran.errors import Exit, usage_error
 from trimaran.formatting import format_count, format_duration, format_names, format_rate, format_size
 from trimaran.hints import command_line
 from trimaran.reports import Discovery, DownloadOptions, DownloadResult, TorrentResult
@@ -29,6 +28,7 @@ from trimaran.values import (
 from trimaran_cli.client import CommandClient, release_daemon
 from trimaran_cli.commands.common.arguments import DownloadLimit, LocalPath, Patterns, check_name
 from trimaran_cli.commands.common.discovery import NO_DISCOVERY_OPTIONS, DiscoveryOptions
+from trimaran_cli.commands.common.several_calls import run_calls
 from trimaran_cli.commands.common.versions import At, version_at
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.output import Output, peer_label
@@ -147,7 +147,9 @@ def get(
                 )
                 for name, patterns in selected.items()
             ]
-            exit_code = _get_all(client, calls, out, display)
+            exit_code = run_calls(
+                client, calls, partial(_print_report, out), out, display, calls_max=CALLS_MAX
+            )
         if exit_code and shared[0].lower().endswith(".torrent") and Path(shared[0]).is_file():
             out.note(f"If you mean the torrent file: {command_line('get', f'./{shared[0]}')}")
         if not seed and exit_code == Exit.DONE:
@@ -187,31 +189,6 @@ def _selected(shared: Sequence[str], include: tuple[str, ...]) -> dict[str, tupl
             whole.add(key)
         selected[key] = () if key in whole else (*selected.get(key, ()), *patterns)
     return selected
-
-
-def _get_all(
-    client: CommandClient,
-    downloads: Sequence[Callable[[], DownloadResult]],
-    out: Output,
-    display: ProgressDisplay,
-) -> int:
-    """Run the downloads concurrently, and print their results in order. Return the exit code of the first failure."""
-    exit_code = Exit.DONE
-    with ThreadPoolExecutor(CALLS_MAX) as threads:
-        futures = [threads.submit(download) for download in downloads]
-        try:
-            for future in futures:
-                try:
-                    report = future.result()
-                    with display.hidden():
-                        _print_report(out, report)
-                except TrimaranError as error:
-                    out.error(error)
-                    exit_code = exit_code or error.exit_code
-        except BaseException:  # On Ctrl-C, cancel the calls so that the threads can exit.
-            client.close()
-            raise
-    return exit_code
 
 
 def _receive(
