@@ -285,7 +285,7 @@ class Gets:
         spent queued, verifying, behind another download or without a tracker restarts that timeout.
         """
         started_at = last_progress_at = time.monotonic()
-        done_bytes = None
+        done_bytes = reported = None
         while not outcome.done():
             age_seconds = time.monotonic() - started_at
             await asyncio.wait(
@@ -293,7 +293,10 @@ class Gets:
             )
             if outcome.done() or (progress := self._progress(live)) is None:
                 continue
-            on_progress(progress)
+            # A command may have hundreds of downloads in the queue.
+            if progress.state is not State.QUEUED or progress != reported:
+                on_progress(progress)
+            reported = progress
             is_active = progress.peers or progress.state in (State.VERIFYING, State.QUEUED)
             is_delayed = self._agent.trackers_unreachable or (live.download and live.download.is_behind_other)
             if progress.done_bytes != done_bytes or is_active or is_delayed:
