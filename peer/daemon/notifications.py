@@ -25,7 +25,8 @@ from peer.embedded_tracker.node import is_only_tracker
 from peer.home.saved_setting import SavedSetting
 from peer.paths import base_name
 from peer.rpc.admin import groups, tracker_offers
-from peer.rpc.admin.health import Health, check_health
+from peer.rpc.admin.daemon_health import check_health
+from peer.rpc.admin.health import Health
 from peer.rpc.host import Host
 from peer.rpc.shares import sync_offers
 from peer.rpc.shares.sync_devices import NO_SOURCE_CODES

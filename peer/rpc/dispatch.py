@@ -36,7 +36,7 @@ from peer.rpc.admin import (  # noqa: F401 - importing a module registers its ha
     take_over,
     tracker_offers,
 )
-from peer.rpc.admin.health import explain_error
+from peer.rpc.admin.daemon_health import explain_error
 from peer.rpc.errors import user_error
 from peer.rpc.host import HANDLERS, Host, SendData
 from peer.rpc.shares import (  # noqa: F401

@@ -33,7 +33,7 @@ import msgspec
 from cluster.api import types as t
 from peer.rpc import offline
 from peer.rpc.admin import accounts, groups, members, tracker_offers
-from peer.rpc.admin.health import check_health
+from peer.rpc.admin.daemon_health import check_health
 from peer.rpc.host import Host
 from peer.rpc.shares import files
 from peer.rpc.shares.permissions import Describe, with_permissions

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterable, Sequence
-from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -39,13 +38,10 @@ from peer.embedded_tracker.node import (
     tracker_last_contact,
     tracker_node_id,
 )
-from peer.errors import OUTAGE_CODES, OutageError
+from peer.errors import OutageError
 from peer.home.account import signed_in_user
 from peer.home.home import HomeCluster, load_cluster
 from peer.home.saved_login import saved_login
-from peer.rpc.admin.config import router_problem
-from peer.rpc.admin.rollback import rollback_problem
-from peer.rpc.host import Host
 from state_machine.schema.names import is_key_user
 from trimaran.errors import TrimaranError, UnavailableError
 from trimaran.formatting import format_time
@@ -55,7 +51,6 @@ from trimaran.network.addresses import host_and_port, is_loopback, is_loopback_u
 from trimaran.network.own_addresses import has_network, is_in_local_subnet
 from trimaran.reports import Diagnosis, Fault, NetworkCheck
 from trimaran.settings import HomeOptions, is_cluster_of_home
-from trimaran.tasks import shielded
 
 FIRST_RESPONSE_SECONDS: Final = 3.0
 STEP_SECONDS: Final = 2.0  # For each further node, and for each step of a connection that has failed.
@@ -100,21 +95,7 @@ class _Device(NamedTuple):
     has_conflict: bool = False  # Whether that is why the home's tracker has stopped.
 
 
-_running_checks: Final[dict[Host, asyncio.Task[Health]]] = {}
-
-
-async def check_health(host: Host) -> Health:
-    """Diagnose the daemon's home. Raises `TrimaranError` only if no tracker is configured."""
-    async with host.trackers() as client:
-        health = await check_trackers(client, host.options)
-    problems = [*health.problems, router_problem(host.running_engine)]
-    if health.cluster is not None and health.cluster.quorum:
-        with suppress(TrimaranError):  # Nobody is logged in, or the trackers have failed just now.
-            problems.append(await rollback_problem(host))
-    return health._replace(problems=_outages_first(problems))
-
-
-def _outages_first(problems: Iterable[Diagnosis | None]) -> list[Diagnosis]:
+def outages_first(problems: Iterable[Diagnosis | None]) -> list[Diagnosis]:
     return sorted(filter(None, problems), key=lambda problem: not problem.stops_sync)
 
 
@@ -148,26 +129,8 @@ async def check_trackers(
         )
         if device.lost_contact is not None and not any(problem.stops_sync for problem in problems):
             problems.append(device.lost_contact)
-    problems = _outages_first(_with_local_cause(problem, device, client.trackers) for problem in problems)
+    problems = outages_first(_with_local_cause(problem, device, client.trackers) for problem in problems)
     return Health(cluster and replace(cluster, problems=problems), problems, device.reader)
-
-
-async def explain_error(host: Host, error: TrimaranError) -> TrimaranError:
-    """Return an error with the diagnosis of the outage that has caused it. Any other error is returned as it is."""
-    if error.code in OUTAGE_CODES:
-        with suppress(
-            TrimaranError
-        ):  # No tracker is configured, so the error concerns the cluster of an invite.
-            return with_diagnosis(error, (await _shared_check(host)).outage)
-    return error
-
-
-async def _shared_check(host: Host) -> Health:
-    """Return the result of the check that is running, or of a new one. An outage can fail thousands of calls at once."""
-    if (check := _running_checks.get(host)) is None:
-        check = _running_checks[host] = asyncio.create_task(check_health(host))
-        check.add_done_callback(lambda _: _running_checks.pop(host))
-    return await shielded(check)
 
 
 def with_diagnosis(error: TrimaranError, outage: Diagnosis | None) -> TrimaranError:
