@@ -22,7 +22,15 @@ from testkit.processes import NO_DISCOVERY, Process, wait_until
 
 ROOT = Path(__file__).parents[1]
 # Every daemon creates these files.
-UNUSED_HOME_FILES = {".gitignore", "lock", "manifests", "background.log", "peer.log", "trimaran-release"}
+UNUSED_HOME_FILES = {
+    ".gitignore",
+    "lock",
+    "control.sock",
+    "manifests",
+    "background.log",
+    "peer.log",
+    "trimaran-release",
+}
 
 
 def install_startup_code(folder: Path, source: str) -> dict[str, str]:
