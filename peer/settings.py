@@ -58,6 +58,7 @@ class Timings(FrozenStruct):
     restore_wait_seconds: float = 5.0  # How long `restore` waits for a device to offer the content.
     hook_retry_seconds: float = 5.0  # Before the first retry of a failed `--exec` command.
     status_report_seconds: float = 10.0  # The longest delay of a status report to the trackers.
+    join_seconds: float = 0.5  # A download of one piece then connects to its swarm.
     peer_lookup_seconds: float = 1.0  # Between two requests for the peers of one download.
     shutdown_report_seconds: float = 2.0  # How long a stopping daemon waits to report faulty peers.
     tracker_check_seconds: float = 1.0  # Between checks of expiring tokens and of the trackers' health.

@@ -80,6 +80,10 @@ class Drivers:
         self.update_budgets()
         driver.ask_first([peer for peer in answered.all() if peer.complete])
         self._peer_discovery.add_peers(driver, answered.peers)
+        if (
+            answered.peers and not self._agent.trackers_unreachable
+        ):  # The driver may end before its own lookup.
+            self._agent.cache.set_peers(driver.group, swarm.manifest_id, answered.peers)
         driver.find_peers()
         return driver
 
