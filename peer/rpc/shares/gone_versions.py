@@ -3,22 +3,18 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
-from typing import Final
 
 from msgspec.structs import replace
 
 from cluster.api import types as t
+from peer.download.history_manifests import fetch_missing
+from peer.home.records import GroupKey
 from peer.manifest import FileEntry, Manifest
 from peer.session.engine import Engine
 from peer.sharing.offer_rules import hashes_missing_from
 from peer.storage.store import Store
 from trimaran import reports as r
-from trimaran.errors import TrimaranError
-
-FETCH_SECONDS: Final = 3.0  # The wait for all manifests of single files.
 
 
 async def mark_gone(
@@ -40,7 +36,7 @@ async def gone_versions(engine: Engine, history: Sequence[t.FileView], paths: di
         return set()
     head, store = history[-1], engine.store
     key = engine.agent.credentials.require_group(head.group)
-    unread = await _fetch_manifests(engine, asked)
+    unread = await _fetch_manifests(engine, key, asked)
     readable = [version for version in asked if version.manifest_id not in unread]
     seeded = [version.manifest_id for version in history if version.seeders]
     withdrawn = store.withdrawn_from(key, head.share_id)
@@ -59,18 +55,11 @@ async def gone_versions(engine: Engine, history: Sequence[t.FileView], paths: di
     return gone | await asyncio.to_thread(_versions_with, store, readable, paths, gone_hashes)
 
 
-async def _fetch_manifests(engine: Engine, versions: Sequence[t.FileView]) -> set[str]:
+async def _fetch_manifests(engine: Engine, group: GroupKey, versions: Sequence[t.FileView]) -> set[str]:
     """Fetch the missing manifests of single files, which a history does not need. Return the ids that remain missing."""
-    deadline, missing = time.monotonic() + FETCH_SECONDS, set()
-    for version in reversed(versions):
-        if await engine.downloads.saved_manifest(version):
-            continue
-        if version.kind == "file" and version.leechers and time.monotonic() < deadline:
-            with suppress(TrimaranError):
-                await engine.manifest_fetches.manifest(version, deadline - time.monotonic())
-                continue
-        missing.add(version.manifest_id)
-    return missing
+    files = [version for version in versions if version.kind == "file" and version.leechers]
+    await fetch_missing(engine.fetcher, engine.downloads, group, files)
+    return {version.manifest_id for version in versions if not await engine.downloads.saved_manifest(version)}
 
 
 def _manifests(store: Store, versions: Sequence[t.FileView]) -> Iterator[tuple[int, Manifest]]:

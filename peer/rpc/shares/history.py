@@ -7,13 +7,13 @@ import functools
 import time
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import suppress
 from itertools import chain
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
 from cluster.api import types as t
+from peer.download.history_manifests import fetch_missing
 from peer.home.records import GroupKey
 from peer.manifest import Entry, FileEntry, FolderEntry, Manifest
 from peer.paths import conflict_original_path, covering_path, with_ancestors
@@ -28,13 +28,11 @@ from state_machine import limits
 from state_machine.schema.timestamps import rfc3339
 from trimaran import reports as r
 from trimaran.client import Client
-from trimaran.errors import TrimaranError
 from trimaran.formatting import format_count, format_names, format_size, format_time, format_user
 from trimaran.rpc.files import ENTRIES_MAX, Files
 from trimaran.structs import convert_struct
 from trimaran.values import parse_path_in_group, parse_shared_name
 
-FETCH_SECONDS: Final = 10.0  # The wait for all manifests that this device lacks.
 _VERBS: Final = {"added": "added", "changed": "edited", "removed": "deleted", "renamed": "renamed"}
 _EMPTY: Final = Manifest.of("folder", ())
 
@@ -273,26 +271,17 @@ async def fetch_manifests(
 
     With `includes_files`, those of a single file's versions are fetched too.
     """
-    head, deadline, missing = versions[-1], time.monotonic() + FETCH_SECONDS, 0
+    head = versions[-1]
     await engine.agent.ensure_token(head.group)
+    group = engine.agent.credentials.require_group(head.group)
     if head.withdrawn_revision:
-        await engine.offers.withdrawn_content(
-            engine.agent.credentials.require_group(head.group), head.share_id
-        )
-    for version in reversed(versions):
-        if (version.kind == "file" and not includes_files) or await engine.downloads.saved_manifest(version):
-            continue
-        if (version.seeders or version.leechers) and time.monotonic() < deadline:
-            if time.monotonic() > deadline - FETCH_SECONDS + 1:
-                on_note(f"Fetching the file list of version {version.version}.")
-            with suppress(TrimaranError):
-                await engine.manifest_fetches.manifest(version, deadline - time.monotonic())
-                continue
-        missing += 1
+        await engine.offers.withdrawn_content(group, head.share_id)
+    wanted = [version for version in versions if includes_files or version.kind != "file"]
+    missing = await fetch_missing(engine.fetcher, engine.downloads, group, wanted, on_note)
     warnings = []
     if missing:
         warnings.append(
-            f"The changes in {format_count(missing, 'version')} are unknown, because no device has sent them."
+            f"The changes in {format_count(len(missing), 'version')} are unknown, because no device has sent them."
         )
     if head.evicted_until:
         warnings.append(
