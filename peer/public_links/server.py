@@ -21,8 +21,7 @@ import hashlib
 import logging
 import re
 import ssl
-from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Executor, ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import partial
@@ -36,7 +35,8 @@ from msgspec.structs import replace
 from cluster.api.certificates import CertificateError, load_chain
 from peer.errors import cannot_listen_error
 from peer.home.records import GroupKey
-from peer.manifest import FileEntry, FolderEntry, LinkEntry, Manifest
+from peer.manifest import Entry, FileEntry, Manifest
+from peer.manifest_pages import Column
 from peer.paths import base_name
 from peer.public_links import pages
 from peer.public_links.links import PublicLinks
@@ -371,17 +371,28 @@ def _folder_page(link: PublicLink, manifest: Manifest, folder: list[str]) -> str
 def _list_folder(manifest: Manifest, folder: list[str]) -> list[tuple[str, int, bool]]:
     """Return (name, total size in bytes, whether it is a folder) for each child of a folder. Blocks."""
     prefix = "".join(f"{part}/" for part in folder)
-    found: Counter[tuple[str, bool]] = Counter()
-    for entry, _ in manifest.entries_below("/".join(folder)):
-        if isinstance(entry, LinkEntry):
-            continue
-        path, size_bytes = (
-            (f"{entry.path}/", 0) if isinstance(entry, FolderEntry) else (entry.path, entry.size_bytes)
-        )
-        if path.startswith(prefix) and path != prefix:
-            name, slash, _ = path.removeprefix(prefix).partition("/")
-            found[name, bool(slash)] += size_bytes
+    found: dict[tuple[str, bool], int] = {}
+    for name, is_folder, numbers in _children(manifest, manifest.files, prefix):
+        found[name, is_folder] = manifest.start_of(numbers.stop) - manifest.start_of(numbers.start)
+    for name, _, _ in _children(manifest, manifest.empty_folders, prefix):
+        found.setdefault((name, True), 0)
     return [(name, size_bytes, is_folder) for (name, is_folder), size_bytes in sorted(found.items())]
+
+
+def _children[T: Entry](
+    manifest: Manifest, column: Column[T], prefix: str
+) -> Iterator[tuple[str, bool, range]]:
+    """Yield each name that follows `prefix` in a column, whether more follows it, and the numbers of its entries.
+
+    The entries of a subfolder are skipped, so their pages are not decoded.
+    """
+    number = manifest.count_before(column, prefix)
+    while number < len(column) and (path := column[number].path).startswith(prefix):
+        name, slash, _ = path.removeprefix(prefix).partition("/")
+        # "0" is the character after "/".
+        after = manifest.count_before(column, f"{prefix}{name}0") if slash else number + 1
+        yield name, bool(slash), range(number, after)
+        number = after
 
 
 def _etags(request: web.BaseRequest, header: str) -> set[str]:
