@@ -20,7 +20,7 @@ from peer.errors import require_valid_name
 from peer.home.records import GroupKey, Selection
 from peer.manifest import Manifest
 from peer.manifest_folder import ManifestFolder
-from peer.paths import check_storable, path_in_share
+from peer.paths import check_storable, parent_of, path_in_share, with_ancestors
 from peer.storage.plan import Selector, TargetEntry, target_entries, without_unstorable
 from peer.storage.rows import ContentLocation, FileStatus
 from peer.storage.store import Store
@@ -292,11 +292,14 @@ class CacheBuilder:
                 path.chmod(0o755 if path.is_dir() else 0o644)
 
     def _set_folder_modes(self, mode: int) -> list[Path]:
-        """Set the mode of all folders of the content, and return them."""
-        folders = [Path(parent) for parent, _, _ in os.walk(self._root)]
-        for folder in folders:
-            with suppress(PermissionError):
-                folder.chmod(mode)
+        """Set the mode of the folders that get new entries, and of the new folders. Return those that exist."""
+        paths = (path if item.is_folder else parent_of(path) for path, item in self._entries.items())
+        folders = []
+        for folder in (self._root / path for path in ["", *sorted(with_ancestors(paths))]):
+            with suppress(FileNotFoundError, NotADirectoryError, PermissionError):
+                if stat.S_ISDIR(link_status(folder).st_mode):
+                    folders.append(folder)
+                    folder.chmod(mode)
         return folders
 
     def _record(self, ca_pin: str) -> VersionRecord:

@@ -54,7 +54,7 @@ class SavedCaches(Struct, frozen=True):
 class _ServedVersion:
     stored: StoredVersion
     files: dict[bytes, tuple[str, int]]  # The absolute path and the size of each file, by hash.
-    fingerprints: frozenset[int]  # Those of `files`, as in `Page`.
+    hashes: dict[int, bytes]  # The keys of `files`, by their fingerprints in a `Page`.
     # The paths of the files that have failed a read. Threads read this set, so the event loop only replaces it.
     suspects: frozenset[str] = frozenset()
 
@@ -92,8 +92,12 @@ class _GroupFiles:
     def file_hashes(self) -> Iterable[bytes]:
         return [file_hash for version in self.versions for file_hash in version.stored.record.chunked_hashes]
 
-    def may_have(self, page: Page) -> bool:
-        return any(not version.fingerprints.isdisjoint(page.fingerprints) for version in self.versions)
+    def candidates(self, page: Page) -> Iterable[bytes]:
+        return {
+            version.hashes[fingerprint]
+            for version in self.versions
+            for fingerprint in version.hashes.keys() & page.fingerprints
+        }
 
     def mark_suspect(self, path: str) -> None:
         for version in self.versions:
@@ -258,7 +262,7 @@ class ServedVersions:
         import_chunk_lists(self._store, stored)
         root = stored.files_root.as_posix()
         files = {file.file_hash: (f"{root}/{file.path}", file.size_bytes) for file in stored.record.files()}
-        return _ServedVersion(stored, files, frozenset(map(hash, files)))
+        return _ServedVersion(stored, files, {hash(file_hash): file_hash for file_hash in files})
 
     def _is_listed(self, record: VersionRecord) -> bool:
         return self._offers.lists_version(*_share_of(record), record.manifest_id, record.version_id)

@@ -177,8 +177,8 @@ class Inventory:
     def file_hashes(self) -> Iterable[bytes]:
         return list(self.objects.holders)
 
-    def may_have(self, page: Page) -> bool:
-        return True  # A replica has most files of the versions that it offers.
+    def candidates(self, page: Page) -> Iterable[bytes]:
+        return {file.file_hash for file in page.entries.files}
 
     def mark_suspect(self, path: str) -> None:
         """Ask the scrubber to verify a file that failed a read. Paths outside this replica are ignored."""
