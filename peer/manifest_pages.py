@@ -41,7 +41,7 @@ _BOUNDARY_DIVISOR: Final = 256
 PAGE_BYTES_MAX: Final = 5 << 19
 _ENTRY_BYTES: Final = 256  # the estimated memory for a file, link or directory, excluding its path
 _WIDE_CHARACTER: Final = re.compile("[\U00010000-\U0010ffff]")
-_EMPTY_HASH: Final = blake3_digest(b"")
+EMPTY_HASH: Final = blake3_digest(b"")
 EntryPath = Annotated[str, Meta(max_length=PATH_BYTES_MAX)]
 Hash = Annotated[bytes, Meta(min_length=HASH_BYTES, max_length=HASH_BYTES)]
 
@@ -299,7 +299,7 @@ def validate_page(page: PageEntries, kind: Kind, *, is_full: bool) -> None:
     for entry in page.files:
         if not 0 <= entry.size_bytes <= FILE_BYTES_MAX:
             raise ManifestError(f"a size outside 0..{FILE_BYTES_MAX}", entry.path)
-        if (entry.size_bytes == 0) != (entry.file_hash == _EMPTY_HASH):
+        if (entry.size_bytes == 0) != (entry.file_hash == EMPTY_HASH):
             raise ManifestError("a hash that does not fit the size", entry.path)
     files, links, folders = (
         list(map(path_of, column)) for column in (page.files, page.links, page.empty_folders)

@@ -131,7 +131,7 @@ class Hashing:
         local.hashes = hashes
 
         waiting = observation.sources_of(files.keys() - hashes.keys())
-        changes = {
+        changes: RowChanges = {
             path: change
             for path, change in settled.items()
             if not isinstance(change, ScannedFile) and path not in waiting
@@ -139,7 +139,9 @@ class Hashing:
         if hasher.issues and not hashes and not changes:
             path, issue = min(hasher.issues.items())
             raise DeniedError(f"{path}: {issue.message}", code=issue.code)
-        return changes | {path: row for path, (_, row) in hashes.items()}
+        changes |= {path: row for path, (_, row) in hashes.items()}
+        # The guards look these paths up in manifests, which is far faster in this order.
+        return await asyncio.to_thread(lambda: {path: changes[path] for path in sorted(changes)})
 
 
 def _moved_files(

@@ -63,7 +63,7 @@ from peer.sync.planning.next_version import Tree
 from peer.sync.private_paths import private_paths_of
 from peer.sync.receive import guards
 from peer.sync.receive.consent import check_permission, new_unsafe_paths
-from peer.sync.receive.job import UpdateJob, Work, unchanged_files
+from peer.sync.receive.job import OUTSTANDING_MAX, UpdateJob, Work, unchanged_files
 from peer.sync.state import folder_settings
 from peer.sync.state.copies import WorkingCopies
 from trimaran.errors import NoSpaceError, NotFoundError
@@ -127,7 +127,7 @@ class Merger:
                 code="over-quota",
             )
 
-        outside = [path for path in rows.keys() - wanted.keys() if not selector.selects(path)]
+        outside = sorted(path for path in rows.keys() - wanted.keys() if not selector.selects(path))
         if job.is_partial_get:
             job.result.outdated_files = sum(_is_outdated(manifest, path, rows[path]) for path in outside)
         takes_all = not outside and selects_all
@@ -217,6 +217,8 @@ class Merger:
         if previous is None or "file" in (previous.kind, manifest.kind):
             return None
         changed = {f"{copy.top}/{path}" for path in manifest.changed_paths(previous)} | copy.outstanding
+        if len(changed) > max(OUTSTANDING_MAX, len(manifest.files) // 2):
+            return None  # One pass over all rows is faster than a query for each path.
         for path in with_ancestors(changed):
             # A new path that exists on disk may be another spelling of an entry anywhere in the version.
             if store.index.content_at(copy, path) is None and os.path.lexists(copy.parent / path):
@@ -278,7 +280,7 @@ class Merger:
             return {}
         return {
             path: entry.file_hash
-            for path, row in rows.items()
+            for path, row in sorted(rows.items())
             if row.is_file and row.scope is ContentScope.GROUP and row.status is FileStatus.UNCHANGED
             if (entry := base.find(path_in_share(path))) and entry.file_hash != row.content
         }
