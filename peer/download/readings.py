@@ -9,24 +9,26 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import AsyncGenerator, Callable, Container, Coroutine, Hashable
-from contextlib import aclosing
+from collections.abc import AsyncGenerator, Callable, Container, Coroutine, Hashable, Sequence
+from contextlib import aclosing, suppress
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from cluster.client.errors import TrackerError
 from peer.caches import evict_oldest
 from peer.download import errors
 from peer.download.drivers import Drivers
+from peer.download.read_ahead import FilePart
 from peer.download.reading import Reading
 from peer.errors import is_rejection, translate_tracker_error
 from peer.home.records import GroupKey
-from peer.manifest import ManifestError
-from peer.sharing.fetcher import Fetcher, FetchRequest
+from peer.manifest import Manifest, ManifestError
+from peer.sharing.fetcher import Fetcher, FetchRequest, Responders
 from peer.sharing.gone import failing_if_gone
 from peer.sharing.offers import Offers
 from peer.storage.store import Store
+from peer.storage.withdrawn import WithdrawnContent
 from peer.strategy.bandwidth import DisplayRate
 from peer.swarm.swarm import SwarmKey
 from peer.tracker.agent import TrackerAgent
@@ -43,6 +45,14 @@ SHARES_MAX: Final = 16  # Shares that are remembered for one manifest. The oldes
 IDLE_SECONDS: Final = 30.0  # After this time without a call, a reading closes its connections.
 UNUSED_SECONDS: Final = 86_400.0  # After this time without a call, a version leaves the cache.
 TIDY_SECONDS: Final = 5.0  # The interval between calls of `tidy`.
+
+
+class Span(NamedTuple):
+    """The bytes [start, end) of a file. `end` may be past the end of the file."""
+
+    entry: Entry
+    start: int
+    end: int
 
 
 @dataclass(slots=True)
@@ -93,12 +103,15 @@ class Readings:
     # --- reading --------------------------------------------------------------------------------
 
     async def read(
-        self, entry: Entry, start: int, end: int, *, reads_whole_range: bool
+        self, span: Span, *, reads_whole_range: bool, upcoming: Sequence[Span] | None, answered: Responders
     ) -> AsyncGenerator[memoryview]:
-        """Yield the bytes [start, end) of an entry's file in blocks. Raises `TrimaranError` and `OSError`.
+        """Yield the bytes of a span in blocks. Raises `TrimaranError` and `OSError`.
 
         `reads_whole_range` says that the caller intends to consume the whole range, so more is read ahead.
+        `upcoming` are spans of the same version to prefetch. With None, they are predicted. `answered` has the peers
+        to ask first, if this is the first read of the version.
         """
+        entry, start, end = span
         if self._reader_count >= READERS_MAX:
             raise UnfinishedError(
                 f"The daemon is already serving {READERS_MAX} reads.",
@@ -111,7 +124,7 @@ class Readings:
             is_named = self._name_of(key, entry) is not None
             # This is a loop because the reading may be closed again before this task resumes.
             while not is_named or key not in self._open:
-                await self._once((key, entry.name), lambda: self._begin(key, entry))
+                await self._once((key, entry.name), lambda: self._begin(key, entry, answered))
                 is_named = True
             reading = self._open[key]
             reading.call_count += 1
@@ -126,8 +139,15 @@ class Readings:
                 withdrawn.blocks, file.file_hash, file.size_bytes
             ):
                 raise errors.BlockedFileError(entry, entry.path)
-            if start < (end := min(end, file.size_bytes)):
-                chunks = await self._chunks(key, reading, number, self._name_of(key, entry) or reading.name)
+            name, end = self._name_of(key, entry) or reading.name, min(end, file.size_bytes)
+            if upcoming is None:
+                ahead = reading.read_ahead.note_read(FilePart(number, min(start, end), end))
+            else:
+                ahead = _parts_of(reading.manifest, upcoming)
+            if ahead and (unlisted := await reading.prefetch(ahead, withdrawn)):
+                self._prefetch_with_lists(key, reading, name, unlisted, withdrawn)
+            if start < end:
+                chunks = await self._chunks(key, reading, number, name)
                 async with aclosing(
                     reading.read(number, chunks, start, end, reads_whole_range=reads_whole_range)
                 ) as blocks:
@@ -141,12 +161,39 @@ class Readings:
                 reading.call_count -= 1
                 reading.used_at = time.monotonic()
 
+    def _prefetch_with_lists(
+        self, key: SwarmKey, reading: Reading, name: str, parts: list[FilePart], withdrawn: WithdrawnContent
+    ) -> None:
+        """Fetch the chunk lists of some files together in the background, and then prefetch their parts."""
+
+        async def prefetch() -> None:
+            # A reader that needs one of the files tries again, and reports the error.
+            with suppress(TrimaranError, ChunkListError, OSError):
+                request = self._request_for(key, reading, name, patience_seconds=0)
+                await self._fetcher.chunk_lists(
+                    request, reading.manifest, sorted({part.number for part in parts})
+                )
+                await reading.prefetch(parts, withdrawn)
+
+        self._start_shared(object(), prefetch())
+
+    def _request_for(
+        self, key: SwarmKey, reading: Reading, name: str, patience_seconds: float
+    ) -> FetchRequest:
+        return FetchRequest(
+            key[0], name, key[1], lambda *_: reading.check(), patience_seconds, answered=reading.answered
+        )
+
+    def _start_shared(self, key: Hashable, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        task = self._shared_tasks[key] = self._tasks.start(work)
+        task.add_done_callback(lambda done: self._forget_task(key, done))
+        return task
+
     async def _once(self, key: Hashable, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
         """Run `work`, or wait for the running work with the same key. Every caller gets its error."""
         if self._error is None:
             if (task := self._shared_tasks.get(key)) is None or task.done():
-                task = self._shared_tasks[key] = self._tasks.start(work())
-                task.add_done_callback(lambda done: self._forget_task(key, done))
+                task = self._start_shared(key, work())
             await asyncio.wait({task})
             if self._error is None:
                 return task.result()
@@ -163,7 +210,7 @@ class Readings:
         cached = self._cached.get(key)
         return None if cached is None else cached.names.get(entry.file_id)
 
-    async def _begin(self, key: SwarmKey, entry: Entry) -> None:
+    async def _begin(self, key: SwarmKey, entry: Entry, answered: Responders) -> None:
         """Open the reading of a version, or add a share to it. Shares with the same manifest use one reading."""
         (group, manifest_id), share_id = key, entry.file_id
         if (name := self._name_of(key, entry)) is None:
@@ -176,6 +223,7 @@ class Readings:
             manifest_id,
             lambda *_: self._check_access(group),
             self._agent.timings.give_up_seconds,
+            answered=answered,
         )
         manifest = await self._fetcher.manifest(request)
         await self._offers.withdrawn_content(group, share_id)
@@ -223,9 +271,11 @@ class Readings:
         version.
         """
         (group, manifest_id), views = key, self._agent.views
-        head = views.get(group).by_name(entry.name)
-        if head is not None and head.manifest_id == manifest_id:
-            return head.share_id, head.name
+        view = views.get(group)
+        if (head := view.by_name(entry.name)) is not None:
+            versions = view.history(head.share_id) if view.is_loaded else None
+            if any(version.manifest_id == manifest_id for version in versions or [head]):
+                return head.share_id, head.name
         try:
             response = await self._agent.fail_fast(
                 self._agent.client.list_versions(group.name, entry.name, file_id=entry.file_id)
@@ -245,7 +295,9 @@ class Readings:
     async def _chunks(self, key: SwarmKey, reading: Reading, number: int, name: str) -> ChunkList:
         """Return the chunk list of the file at index `number` of the manifest, and fetch it if necessary."""
         entry = reading.manifest.files[number]
-        if entry.size_bytes > SMALL_BYTES_MAX and (cached := self._cached.get(key)):
+        if entry.size_bytes <= SMALL_BYTES_MAX:
+            return ChunkList.of_small_file(entry.size_bytes, entry.file_hash)
+        if cached := self._cached.get(key):
             cached.file_hashes.add(entry.file_hash)
         for is_fetched in (False, True):
             chunks = await asyncio.to_thread(self._store.chunks, key[0], entry.file_hash, entry.size_bytes)
@@ -253,14 +305,7 @@ class Readings:
             if chunks is not None:
                 return chunks
             if not is_fetched:
-                request = FetchRequest(
-                    key[0],
-                    name,
-                    key[1],
-                    lambda *_: reading.check(),
-                    self._agent.timings.give_up_seconds,
-                    answered=reading.answered,
-                )
+                request = self._request_for(key, reading, name, self._agent.timings.give_up_seconds)
                 fetch = partial(self._fetcher.chunk_lists, request, reading.manifest, [number])
                 async with failing_if_gone(partial(reading.require_content, entry), lambda: True):
                     await self._once((key, number), fetch)
@@ -365,6 +410,15 @@ class Readings:
         self.permissions_changed()
         await asyncio.gather(*self._closing)
         await asyncio.to_thread(self._store.cache.close)
+
+
+def _parts_of(manifest: Manifest, spans: Sequence[Span]) -> list[FilePart]:
+    numbers = (manifest.number_of(span.entry.path) for span in spans)
+    return [
+        FilePart(number, span.start, span.end)
+        for number, span in zip(numbers, spans, strict=True)
+        if number is not None and span.start < span.end
+    ]
 
 
 def _is_unlisted(view: GroupView, share_id: int, manifest_id: str) -> bool:

@@ -191,6 +191,8 @@ class Host(SessionEvents, ABC):
             result = await account.write(
                 (repr(operation),), lambda key: account.trackers.with_idempotency_key(key).send(operation)
             )
+            if engine := self.running_engine:
+                engine.downloads.written_revision = account.trackers.position.revision
         path = operation.route.path.format_map(asdict(operation))
         log.info(
             "the trackers have applied a command of this device's user: %s %r", operation.route.name, path

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import errno
 import functools
 import glob
@@ -32,6 +33,7 @@ import trimaran
 from testkit.cli_users import ROOT, Person
 from testkit.network.ports import free_base_port
 from testkit.peers.manifests import read_content, write_content
+from testkit.waiting import until
 from trimaran.errors import DeniedError, TrimaranError, UsageError
 
 pytestmark = pytest.mark.slow
@@ -142,6 +144,12 @@ def assert_every_access_fails(fs: Any, folder: str, name: str) -> None:
         with pytest.raises(TrimaranError) as raised:
             access()
         assert not isinstance(raised.value, OSError | KeyError)
+
+
+def wait_until_removed(version: str) -> None:
+    """Wait for the event that tells Ben's daemon of a removal. It asks no tracker about a numbered version."""
+    fs = fsspec.filesystem("trimaran")
+    asyncio.run(until(lambda: not fs.exists(version)))
 
 
 def scenario(name: str) -> Any:
@@ -318,6 +326,7 @@ def test_the_files_of_a_share_that_is_gone_never_look_missing(
     else:
         client.mv(folder, "renamed-array") if change == "rename" else client.rm(folder)
         assert_every_access_fails(fs, folder, "0.0")
+    wait_until_removed(f"{folder}@1")
     assert_every_access_fails(fs, f"{folder}@1", "0.0")
     assert_every_access_fails(fsspec.url_to_fs(f"trimaran://{folder}@1")[0], f"{folder}@1", "0.0")
     assert_every_access_fails(pinned, folder, "0.0")
@@ -369,6 +378,7 @@ def test_open_files_and_urls_stay_pinned_to_their_version(
         assert on_worker.read() == b"old a"
 
     trimaran.connect(ana.home).rm("crew/parts@1")
+    wait_until_removed("crew/parts@1")
     with pytest.raises(TrimaranError):
         of_url.exists("crew/parts/b")
     of_url.invalidate_cache()

@@ -37,7 +37,7 @@ class Clusters:
         """Return the connections to the additional clusters. There are none if an option overrides the trackers."""
         homes = []
         if self._has_others and self.first.follows_home:
-            homes = nested_homes(self.first.options.home_folder)
+            homes = nested_homes(self.first.home)
         # The homes are listed on each call, because `join` adds them. Their connections are kept for `close`.
         others = [
             self._others.setdefault(home, Connection(load_home_options(home), self.first.on_wait))
@@ -54,8 +54,10 @@ class Clusters:
         """Return the connection to the group's cluster, which defaults to the primary cluster."""
         if group is None:
             return self.first
-        home = home_for_group(self.first.options.home_folder, unicodedata.normalize("NFC", group))
-        return next((other for other in self.others() if other.options.home_folder == home), self.first)
+        home = home_for_group(self.first.home, unicodedata.normalize("NFC", group))
+        if home == self.first.home:
+            return self.first
+        return next((other for other in self.others() if other.home == home), self.first)
 
     def reopened(self) -> Clusters:
         """Return a router for the same daemons, which is open even if this one is closed."""
@@ -112,7 +114,7 @@ class Clusters:
         if self.for_group(name) is not connection:
             raise usage_error(
                 f"The name of your only group, {name}, refers to a different cluster. Nothing was done.",
-                f"Add: {shell_line('--home', connection.options.home_folder)}",
+                f"Add: {shell_line('--home', connection.home)}",
                 code="group-needed",
             )
         return name
@@ -128,6 +130,6 @@ class Clusters:
         if group in names:
             raise usage_error(
                 f"You have a group {group} in two clusters. Nothing was done.",
-                f"For the primary cluster, add `{shell_line('--config', self.first.options.home_folder / 'config.toml')}`. "
-                f"For the other one, add: {shell_line('--home', other.options.home_folder)}",
+                f"For the primary cluster, add `{shell_line('--config', self.first.home / 'config.toml')}`. "
+                f"For the other one, add: {shell_line('--home', other.home)}",
             )

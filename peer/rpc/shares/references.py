@@ -54,6 +54,21 @@ async def resolve_reference(host: Host, group: str, typed: str) -> Reference:
     return Reference(typed, None)
 
 
+async def version_to_read(host: Host, group: str, typed: str) -> t.FileView:
+    """Return the version that a user means, for a caller that may look up thousands of its files.
+
+    A plain name and a tag can move, so they always cost a request to the trackers. A number or a hash normally costs
+    none. Raises `TrimaranError`.
+    """
+    downloads = (await host.engine()).downloads
+    name, _, suffix = typed.rpartition("@")
+    if is_sha256(suffix) and (version := downloads.watched_version(group, name, suffix)):
+        return version
+    name, number = await resolve_reference(host, group, typed)
+    watched = None if number is None else downloads.watched_version(group, name, number)
+    return watched or await downloads.watch_version(group, name, number)
+
+
 async def check_tag(host: Host, tag: str) -> None:
     """Raise `TrimaranError` unless a tag is valid, and the trackers support tags."""
     if not is_tag(tag):
