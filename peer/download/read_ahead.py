@@ -18,7 +18,7 @@ from peer.storage.cache import CHUNK_BYTES_MIN
 
 AHEAD_BYTES_MIN: Final = 512 << 10
 AHEAD_BYTES_MAX: Final = 8 << 20  # This much is wasted at most if the program stops.
-GROWTH: Final = 2  # The window as a multiple of the bytes that were read in order.
+GROWTH: Final = 4  # The window as a multiple of the bytes that were read in order.
 FILES_IN_ORDER_MIN: Final = 2  # The files that must have followed another before the window opens.
 FILE_BYTES_MAX: Final = 2 << 20  # Beside a larger file's transfer, a round trip matters little.
 REMEMBERED_MAX: Final = 4 * AHEAD_BYTES_MAX // CHUNK_BYTES_MIN
