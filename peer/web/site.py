@@ -19,6 +19,7 @@ from collections.abc import Awaitable, Callable
 from importlib import resources
 from typing import Any, Final, cast
 from urllib.parse import urlsplit
+from weakref import WeakSet
 
 import msgspec
 import orjson
@@ -32,6 +33,8 @@ from trimaran.system.sockets import is_same_user
 
 BODY_BYTES_MAX: Final = 64 << 10
 PREVIEWS: Final = "/preview/"  # The rest of the path is a secret, which replaces the bearer token.
+# The connections of this OS user. A socket keeps its owner, and finding that costs more than a small preview.
+_OWN_CONNECTIONS: Final[WeakSet[object]] = WeakSet()
 _LOOPBACK_HOSTS: Final = frozenset({"127.0.0.1", "localhost", "::1"})
 _MEDIA_TYPES: Final = {
     "html": "text/html",
@@ -117,7 +120,13 @@ def create_app(index_file: str, hostname: str, is_valid: Callable[[str], bool]) 
 async def _is_from_same_user(request: web.Request) -> bool:
     """Return whether the request's connection is still open, and belongs to this process's OS user."""
     client, server = request.get_extra_info("peername"), request.get_extra_info("sockname")
-    return bool(client and server) and await asyncio.to_thread(is_same_user, client[:2], server[:2])
+    if not (client and server):
+        return False
+    if request.protocol not in _OWN_CONNECTIONS and await asyncio.to_thread(
+        is_same_user, client[:2], server[:2]
+    ):
+        _OWN_CONNECTIONS.add(request.protocol)
+    return request.protocol in _OWN_CONNECTIONS
 
 
 def _check_request(
