@@ -16,15 +16,17 @@ from __future__ import annotations
 import re
 import sys
 from array import array
-from bisect import bisect_left
+from bisect import bisect_left, bisect_right
 from collections import deque
 from collections.abc import Callable, Hashable, Iterator, Sequence
+from itertools import chain
 from typing import Final, NamedTuple
+from weakref import WeakKeyDictionary
 
 from msgspec import Struct
 
 from peer.caches import LruCache
-from peer.manifest import Entry, FileEntry, FolderEntry, LinkEntry, Manifest, path_of
+from peer.manifest import Entry, FileEntry, FolderEntry, LinkEntry, Manifest, Page, path_of
 from peer.paths import PATH_BYTES_MAX, base_name, fold_case
 from trimaran.errors import ConflictError
 from trimaran.reports import SortKey
@@ -39,6 +41,7 @@ _LENGTHS: Final = PATH_BYTES_MAX + 1
 _ENTRY_OVERHEAD_BYTES: Final = 500  # Estimated overhead of a cache entry, excluding its rows and key.
 _NUMBER: Final = re.compile(r"0*([0-9]+)")
 _NEWEST_NS: Final = 1 << 63
+_newest_by_page: Final[WeakKeyDictionary[Page, int]] = WeakKeyDictionary()  # The latest mtime of its files.
 
 
 class Folder(Struct, frozen=True, gc=False):
@@ -101,17 +104,44 @@ class Tree:
         return leaf if len(leaf.path) == length else None  # A shorter row is one of the leaf's parents.
 
     def item(self, row: int) -> Item:
-        """Return the entry at a row. For a folder, this takes time linear in the number of files below it."""
+        """Return the entry at a row. For a folder, this takes time linear in the number of pages below it."""
         if (leaf := self.leaf(row)) is not None:
             return leaf
-        path, files, start_of = self.path(row), self._files, self._manifest.start_of
+        path, start_of = self.path(row), self._manifest.start_of
         below = next(self._below(path))  # The first range has the files.
-        newest_ns = max((files[number].mtime_ns for number in below), default=None)
+        newest_ns = max(self._newest_of_pages(below), default=None)
         return Folder(path, start_of(below.stop) - start_of(below.start), newest_ns)
+
+    def _newest_of_pages(self, numbers: range) -> Iterator[int]:
+        """Yield the latest mtime that each page has for these files."""
+        offsets, start = self._manifest.files.offsets, numbers.start
+        while start < numbers.stop:
+            index = bisect_right(offsets, start) - 1
+            page, stop = self._manifest.pages[index], min(numbers.stop, offsets[index + 1])
+            mtimes = (self._files[number].mtime_ns for number in range(start, stop))
+            if stop - start < page.counts["files"]:
+                yield max(mtimes)
+            else:
+                if page not in _newest_by_page:
+                    _newest_by_page[page] = max(file.mtime_ns for file in page.entries.files)
+                yield _newest_by_page[page]
+            start = stop
+
+    def _first_leaves(self, folder: str) -> Iterator[int]:
+        """Yield the first leaf of each kind for each child of a folder, without visiting the others."""
+        name_start = len(folder) + 1 if folder else 0
+        for numbers in self._below(folder):
+            at = 0
+            while at < len(numbers):
+                yield numbers[at]
+                path, at = self._leaf_path(numbers[at]), at + 1
+                if (slash := path.find("/", name_start)) >= 0:
+                    at = bisect_left(numbers, f"{path[:slash]}0", at, key=self._leaf_path)
 
     def by_name(self, folder: str, is_recursive: bool) -> Iterator[int]:
         """Yield the rows of a folder in natural name order, depth first if `is_recursive`."""
-        numbers = sorted((number for span in self._below(folder) for number in span), key=self._leaf_path)
+        leaves = chain.from_iterable(self._below(folder)) if is_recursive else self._first_leaves(folder)
+        numbers = sorted(leaves, key=self._leaf_path)
         paths = list(map(self._leaf_path, numbers))
 
         def children(first: int, stop: int, name_start: int) -> list[tuple[str, int, int]]:
