@@ -51,7 +51,7 @@ class ReadAhead:
     def __post_init__(self) -> None:
         self._read_bytes: dict[int, int] = {}  # How much of each recent file was read, by its number.
         self._following: dict[int, _Order] = {}  # The successors of the recent files.
-        self._predicted: dict[int, _Order] = {}  # The files that `note_read` has returned.
+        self._predicted: dict[int, _Order] = {}  # The unread files that `note_read` has returned.
         self._files_in_order = self._bytes_in_order = 0
         self._due_bytes = 0  # The window advances when `_bytes_in_order` reaches this.
 
@@ -64,7 +64,7 @@ class ReadAhead:
         if size_bytes > FILE_BYTES_MAX or not before < size_bytes / 2 <= after:
             return []  # A file counts once, when half of it has been read.
         was_predicted = number in self._predicted
-        order = self._predicted.get(number) or self._following.get(number)
+        order = self._predicted.pop(number, None) or self._following.get(number)
         for candidate in (_next_by_path, _next_by_count):
             if (successor := candidate(self._manifest, number)) is not None:
                 self._following[successor] = candidate

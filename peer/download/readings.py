@@ -145,6 +145,7 @@ class Readings:
             else:
                 ahead = _parts_of(reading.manifest, upcoming)
             if ahead and (unlisted := await reading.prefetch(ahead, withdrawn)):
+                reading.check()
                 self._prefetch_with_lists(key, reading, name, unlisted, withdrawn)
             if start < end:
                 chunks = await self._chunks(key, reading, number, name)

@@ -34,7 +34,7 @@ from testkit.cli_users import ROOT, Person
 from testkit.network.ports import free_base_port
 from testkit.peers.manifests import read_content, write_content
 from testkit.waiting import until
-from trimaran.errors import DeniedError, TrimaranError, UsageError
+from trimaran.errors import DeniedError, NotFoundError, TrimaranError, UnfinishedError, UsageError
 
 pytestmark = pytest.mark.slow
 LARGE = random.Random(1).randbytes(1_500_000)
@@ -266,6 +266,49 @@ def test_special_characters_in_names_are_literal(fs: Any, tmp_path: Path) -> Non
     assert fs.cat(glob.escape("crew/tree/odd/b[1].txt")) == {"crew/tree/odd/b[1].txt": b"b[1].txt"}
     fs.get("crew/tree/odd", str(tmp_path / "odd"), recursive=True)
     assert read_content(tmp_path / "odd") == {name: name.encode() for name in ODD}
+
+
+def test_a_batch_has_a_result_for_each_range(fs: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("trimaran.rpc.batch_reads.ENTRIES_MAX", 3)
+    expected = {
+        "crew/tree/large": LARGE[1:],
+        "crew/tree/no": FileNotFoundError,
+        "crew/tree/empty": b"",
+        "crew/tree/sub": IsADirectoryError,
+        "crew/tree/links/to-file": b"y",
+        "crew/tree@1/sub/y": b"y",
+        "crew/nothing": FileNotFoundError,
+        "crew/nothing/x": NotFoundError,
+        "crew": IsADirectoryError,
+    }
+    results = fs.cat_ranges(list(expected), 1, None)
+    assert [found if isinstance(found, bytes) else type(found) for found in results] == [*expected.values()]
+    with pytest.raises(FileNotFoundError):
+        fs.cat_ranges(list(expected)[:3], 1, None, on_error="raise")
+    assert fs.cat(["crew/tree/no", "crew/tree/sub/y"], on_error="omit") == {"crew/tree/sub/y": b"yy"}
+
+
+def test_a_batch_survives_a_crash_of_the_daemon(
+    fs: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    read_ranges, crashes = trimaran.rpc.files.Files._read_ranges, [b"yy", b"x"]
+
+    def crash(self: Any, shared: str, ranges: Any, on_header: Any, on_data: Any) -> None:
+        def deliver(data: bytes) -> None:
+            on_data(data)
+            if data in crashes:
+                crashes.remove(data)
+                raise UnfinishedError("It died.", code="peer-ended")
+
+        read_ranges(self, shared, ranges, on_header, deliver)
+
+    monkeypatch.setattr("trimaran.rpc.files.Files._read_ranges", crash)
+    progress = fsspec.Callback()
+    fs.get("crew/tree/sub", tmp_path / "sub", recursive=True, callback=progress)
+    assert read_content(tmp_path / "sub") == {"deep/x": b"x", "y": b"yy"}
+    assert not crashes and progress.value == progress.size == 4
+    with pytest.raises(NotADirectoryError):  # A local error is not one of the daemon.
+        fs.get(["crew/tree/sub/y"], [str(tmp_path / "sub/y/below/file")])
 
 
 def test_errors_match_those_of_a_local_file_system(fs: Any) -> None:
