@@ -56,6 +56,7 @@ class SourcePeer:
     in_flight: int = 0  # Open requests whose piece has not fully arrived.
     in_flight_bytes: int = 0  # What those requests have yet to receive. `OpenRequests` updates all three.
     pipeline_depth_max: int = PIPELINE_DEPTH_MAX  # Lowered by failures, and raised by each verified piece.
+    pipeline_depth_min: int = 1  # Raised for streaming reads. `pipeline_depth_max` takes precedence.
     has_sent_piece: bool = False  # A whole piece has arrived, whether or not it was verified.
     has_sent_part: bool = False  # Its rate means little, because only a part of a response may have been new.
     failures: int = 0  # Failed requests since the last verified piece.
@@ -91,13 +92,13 @@ class SourcePeer:
         does not repay extra TLS handshakes, so there the depth grows with the bytes delivered.
         """
         if not self.has_sent_piece:
-            return 1
+            return min(self.pipeline_depth_min, self.pipeline_depth_max)
         bdp_pieces = int(2.0 * self.latency.seconds * self.delivery.bytes_per_second / piece_bytes)
         is_large_swarm = connection_count >= MANY_CONNECTIONS
         if is_large_swarm:
             bdp_pieces = min(bdp_pieces, self.received_bytes // BYTES_PER_CONNECTION_MIN)
         extra = 1 if is_large_swarm and not self.is_complete else 2
-        return min(bdp_pieces + extra, self.pipeline_depth_max)
+        return min(max(bdp_pieces + extra, self.pipeline_depth_min), self.pipeline_depth_max)
 
     def bytes_per_second(self, now: float) -> float:
         """Return the measured rate, or else a conservative default that shrinks with each failure."""

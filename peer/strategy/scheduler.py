@@ -29,6 +29,8 @@ from peer.strategy.request import Request, Stage
 from peer.strategy.request_planner import RequestPlanner
 
 CHECK_SECONDS: Final = 0.25  # The interval between checks for stalled requests.
+# The requests that a streaming read may open at once with unmeasured peers. It often ends before a pipeline has grown.
+READ_PIPELINE_DEPTH: Final = 8
 FIND_PEERS_SECONDS: Final = 2.0
 FIND_PEERS_SECONDS_MAX: Final = 30.0
 REPORT_AFTER_STALLS: Final = 2
@@ -325,6 +327,8 @@ class PieceScheduler:
     def _on_wanted(self, event: ev.Wanted, now: float) -> None:
         requested = mask_from_indices(request.index for request in self.requests if request.index is not None)
         self.picker.want(event.pieces, requested)
+        for source in self.peers.connected():
+            source.pipeline_depth_min = max(1, READ_PIPELINE_DEPTH // self.peers.connection_count)
         for request in self.requests:
             # A piece that has arrived is still verified, so that a malicious sender is detected.
             if request.index not in event.pieces and request.stage is not Stage.CHECKING:
