@@ -99,7 +99,7 @@ async def _deleted_in_group(host: Host, group: str, shares: int, listing: Listin
     listing.has_more_shares = len(folders) > shares
 
     async def read(name: str) -> list[HistoryRow]:
-        deleted = await history.deleted_files(host, f"{group}/{name}")
+        deleted = await history.deleted_files(host, f"{group}/{name}", lambda _: None)
         listing.warnings += [f"{name}: {warning}" for warning in deleted.warnings]
         return [
             HistoryRow(

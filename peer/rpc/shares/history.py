@@ -171,7 +171,7 @@ def _is_chosen_conflict_copy(engine: Engine, step: _Step, path: str) -> bool:
 
 
 @handles(Files.deleted_from)
-async def deleted_files(host: Host, shared: str, on_note: r.OnNote = lambda _: None) -> r.DeletedFiles:
+async def deleted_files(host: Host, shared: str, on_note: r.OnNote) -> r.DeletedFiles:
     engine = await host.engine()
     versions = await read_history(host, *parse_shared_name(shared))
     warnings = await fetch_manifests(engine, versions, on_note)
