@@ -33,7 +33,8 @@ SAMPLE_BYTES: Final = 64
 SAMPLES: Final = 4
 RENAME_PAGES_MAX: Final = 128
 SKIPPED_REQUESTS_MAX: Final = 32
-_VERSION_NUMBER: Final = re.compile(r"[0-9a-f]*[0-9][0-9a-f]*")
+# Other members choose the paths, so this must not backtrack.
+_VERSION_NUMBER: Final = re.compile(r"(?<![0-9a-f])[a-f]*+[0-9][0-9a-f]*")
 
 type _Anchor = tuple[int, int]
 

@@ -74,5 +74,6 @@ async def _fetch(fetcher: Fetcher, group: GroupKey, version: t.FileView, batch: 
                 manifest = await checked_manifest(fetcher, request, version, saves=False)
         except UnfinishedError:
             batch.silent_peer_ids |= request.unresponsive_peer_ids
+            batch.note_failure(request.answered.peers)
             raise
         await fetcher.save(manifest)  # Another fetch has the slot while the disk is flushed.

@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection, Iterator
+from collections import Counter
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import contextmanager
+from typing import Final
 from weakref import WeakValueDictionary
 
 from cluster.api import types as t
 from peer.manifest import Manifest, Page
+
+FAILURES_MAX: Final = 16
 
 
 class FetchBatch:
@@ -23,11 +27,23 @@ class FetchBatch:
         self.latest: Manifest | None = None  # The manifest that was added last.
         self.sender: t.SwarmPeer | None = None  # The peer that has sent something last. It is asked first.
         self.silent_peer_ids: set[str] = set()  # These peers are not asked again.
+        self._failures: Counter[str] = Counter()  # By peer id: the versions in a row that it has not sent.
 
     def add(self, manifest: Manifest) -> None:
         """Offer the pages of a manifest for reuse. It must be known to have come from the share's group."""
         self.pages.update((page.hash, page) for page in manifest.pages[:-1])
         self.latest = manifest
+
+    def note_success(self, peer: t.SwarmPeer) -> None:
+        self.sender = peer
+        del self._failures[peer.peer_id]
+
+    def note_failure(self, listed: Iterable[t.SwarmPeer]) -> None:
+        """Give up on the peers that keep responding without the versions that they are listed for."""
+        for peer in listed:
+            self._failures[peer.peer_id] += 1
+            if self._failures[peer.peer_id] >= FAILURES_MAX:
+                self.silent_peer_ids.add(peer.peer_id)
 
     @contextmanager
     def claiming(self, page_hashes: Collection[bytes]) -> Iterator[None]:

@@ -288,6 +288,11 @@ def test_a_batch_has_a_result_for_each_range(fs: Any, monkeypatch: pytest.Monkey
     assert fs.cat(["crew/tree/no", "crew/tree/sub/y"], on_error="omit") == {"crew/tree/sub/y": b"yy"}
 
 
+def test_of_two_files_with_one_target_the_last_wins(fs: Any, tmp_path: Path) -> None:
+    fs.get(["crew/tree/large", "crew/tree@1/sub/y"], [str(tmp_path / "both")] * 2)
+    assert (tmp_path / "both").read_bytes() == b"yy"
+
+
 def test_a_batch_survives_a_crash_of_the_daemon(
     fs: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -75,12 +75,12 @@ class FileRead(RangeRead):
 
     def __init__(self, path: str, target: Path, progress: Any) -> None:
         super().__init__(path)
-        self._target, self._progress = target, progress
+        self.target, self._progress = target, progress
 
     def begin(self, size_bytes: int, resources: ExitStack) -> Callable[[bytes], object]:
-        self._target.parent.mkdir(parents=True, exist_ok=True)
-        file = resources.enter_context(self._target.open("wb"))
-        byte_progress = resources.enter_context(self._progress.branched(self.path, self._target.as_posix()))
+        self.target.parent.mkdir(parents=True, exist_ok=True)
+        file = resources.enter_context(self.target.open("wb"))
+        byte_progress = resources.enter_context(self._progress.branched(self.path, self.target.as_posix()))
         byte_progress.set_size(size_bytes)
         return lambda data: byte_progress.relative_update(file.write(data))
 
@@ -90,7 +90,7 @@ class FileRead(RangeRead):
     def fail(self, error: Exception) -> None:
         if not isinstance(error, IsADirectoryError):
             raise error
-        self._target.mkdir(parents=True, exist_ok=True)
+        self.target.mkdir(parents=True, exist_ok=True)
         self.finish()
 
 

@@ -123,12 +123,14 @@ async def _delete_files(
     if not await asyncio.to_thread(copy.exists):
         await engine.sync.copies.discard_download(live)
         await engine.sync.copies.forget(live, keeps_offers=True)
-    # With snapshots of these files, the device would still count as a copy, although it may evict them at any time.
-    snapshots = await asyncio.to_thread(engine.store.index.trash_with_content, copy.group, confirmed)
     # A program that has a file open can still write to it in the trash, so `evict` verifies each file first.
     deleted = [
         row for row in trashed if row.content in confirmed or (row.content and not is_file(row.content))
     ]
-    await asyncio.to_thread(engine.trash.evict, [*snapshots, *deleted])
+    await asyncio.to_thread(engine.trash.evict, deleted)
+    # With snapshots of these files, the device would still count as a copy, although it may evict them at any time.
+    # They are looked up last, because one can still be taken while the file is in the trash.
+    snapshots = await asyncio.to_thread(engine.store.index.trash_with_content, copy.group, confirmed)
+    await asyncio.to_thread(engine.trash.evict, snapshots)
     await engine.offers.refresh(copy.group, copy.share_id)
     await engine.offers.flush()

@@ -72,8 +72,8 @@ class SpareSnapshots:
                 await self._file_threads.run(partial(self._take, live.copy, paths), author=_AUTHOR)
 
     def _take(self, copy: WorkingCopy, paths: list[str] | None, on_read: OnRead) -> None:
-        index, room_bytes = self._store.index, self._history.spare_bytes()
-        if copy.base is None or room_bytes < FILE_BYTES_MIN:
+        index, spare_bytes = self._store.index, self._history.spare_bytes()
+        if copy.base is None or spare_bytes < FILE_BYTES_MIN:
             return
         rows = index.received_files(copy, FILE_BYTES_MIN) if paths is None else index.rows_at(copy, paths)
         large = (file for file in as_entries(rows) if file.size_bytes >= FILE_BYTES_MIN)
@@ -83,9 +83,9 @@ class SpareSnapshots:
         for file in heapq.nlargest(count, lacking, key=lambda file: file.mtime_ns):
             on_read(0)
             size_bytes = disk_bytes(file.size_bytes)
-            if size_bytes <= min(room_bytes, file_bytes_max) and self._compresses(copy, file):
+            if size_bytes <= min(spare_bytes, file_bytes_max) and self._compresses(copy, file):
                 chosen.append(file)
-                room_bytes -= size_bytes
+                spare_bytes -= size_bytes
         snapshots = self._capturer.snapshots(copy, copy.base.version, chosen)
         spare = [replace(row, is_spare=True) for row in snapshots]
         self._capturer.capture_yielding(spare, ByteCount(), on_read, math.inf)

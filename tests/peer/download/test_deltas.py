@@ -149,7 +149,7 @@ async def test_the_first_edit_of_a_received_file_has_a_base(devices: Devices, tm
     assert 0 < uploaded_bytes(ben) < SIZE // 100
 
 
-async def test_received_files_take_only_spare_room_and_give_it_up_first(
+async def test_received_files_take_only_spare_space_and_give_it_up_first(
     devices: Devices, tmp_path: Path
 ) -> None:
     rng = random.Random(4)

@@ -9,6 +9,7 @@ import pytest
 from aiohttp import web
 
 from peer.manifest import FileEntry, Manifest
+from peer.sharing.fetch_batch import FAILURES_MAX
 from peer.sharing.fetcher import BATCH_FETCHES_MAX
 from testkit.peers.devices import Devices
 from testkit.peers.fake_seeder import FakeSeeder, fake_seeder
@@ -110,3 +111,21 @@ async def test_a_silent_device_is_waited_for_once_and_hides_no_other_version(
         history = await ben.history(SHARE)
     assert history.warnings == ["The changes in 20 versions are unknown, because no device has sent them."]
     assert len(mal.sent_manifests) == 3 and 0 < len(asked) <= BATCH_FETCHES_MAX
+
+
+async def test_a_device_that_rejects_every_version_is_given_up(
+    devices: Devices, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    asked: set[str] = set()
+
+    async def reject(_: FakeSeeder, request: web.Request) -> web.StreamResponse:
+        asked.add(request.match_info["manifest_id"])
+        return web.Response(status=403)
+
+    monkeypatch.setattr(FakeSeeder, "answer", reject)
+    ben = await devices.add("ben")
+    async with fake_seeder(devices, "mal") as mal:
+        for count in range(1, 41):
+            await mal.publish("data", manifest_of(PATHS[:count]))
+        assert (await ben.history(SHARE)).warnings
+    assert len(asked) <= FAILURES_MAX + BATCH_FETCHES_MAX

@@ -43,7 +43,7 @@ async def victim(
     uploads = mal.internals.engine.server.uploads
     send_honestly, is_over = uploads.send, asyncio.Event()
 
-    async def send(request, claims, swarm, body, headers):  # type: ignore[no-untyped-def]
+    async def send(request, claims, swarm, body, headers, base_id=None):  # type: ignore[no-untyped-def]
         if "Trimaran-Piece" in headers:
             await is_over.wait()
         return await send_honestly(request, claims, swarm, body, headers)

@@ -18,7 +18,7 @@ from peer.swarm.dialer import Dialer, Endpoint
 from peer.swarm.messages import FrameError, decode
 from testkit.files import corrupt, paths_below
 from testkit.logins import peer_key
-from testkit.peers.devices import Device, Devices, fails
+from testkit.peers.devices import Device, Devices, fails, fast
 from testkit.peers.fake_seeder import fake_seeder
 from testkit.peers.manifests import Shared, forge
 from testkit.tls import peer_client_tls, peer_server_tls
@@ -68,7 +68,7 @@ def misbehave(device: Device, start: Start, monkeypatch: pytest.MonkeyPatch) -> 
     uploads = device.internals.engine.server.uploads
     send_honestly = uploads.send
 
-    async def send(request, claims, swarm, body, headers):  # type: ignore[no-untyped-def]
+    async def send(request, claims, swarm, body, headers, base_id=None):  # type: ignore[no-untyped-def]
         if "Trimaran-Piece" not in headers:
             return await send_honestly(request, claims, swarm, body, headers)
         await start(request.transport, len(body))
@@ -99,6 +99,23 @@ async def test_a_download_completes_from_an_honest_seeder_beside_a_hostile_one(
         report = await cleo.get("boats/hull.bin", tmp_path / "there")
     assert (tmp_path / "there/hull.bin").read_bytes() == source.read_bytes()
     assert [source.user for source in report.sources] == ["ben"]
+
+
+async def test_a_download_of_one_piece_joins_the_swarm_if_its_seeder_fails(
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (source := tmp_path / "hull.bin").write_bytes(os.urandom(5000))
+    ada, cleo = await devices.add("ada"), await devices.add("cleo")
+    ben = await devices.add("ben", timings=fast(join_seconds=0.5))
+    await ada.share(source, "boats")
+    await cleo.get("boats/hull.bin", tmp_path / "cleos")
+    await cleo.stop()
+    misbehave(ada, disconnects, monkeypatch)
+    getting = asyncio.create_task(ben.get("boats/hull.bin", tmp_path / "there"))
+    await ben.until_transfers(lambda rows: rows and rows[0].reason_code)
+    await cleo.start()
+    await getting
+    assert (tmp_path / "there/hull.bin").read_bytes() == source.read_bytes()
 
 
 @pytest.mark.parametrize("behaviour", [sends_wrong_bytes, sends_no_piece])
