@@ -31,7 +31,7 @@ ANCHOR_CHUNKS_MAX: Final = 32  # How far from the missing chunks an unchanged on
 SEARCH_BYTES_MAX: Final = 8 << 20  # How far from its estimated place received content is looked for.
 SAMPLE_BYTES: Final = 64
 SAMPLES: Final = 4
-RENAME_PAGES_MAX: Final = 128
+RENAME_PAGES_MAX: Final = 32
 SKIPPED_REQUESTS_MAX: Final = 32
 # Other members choose the paths, so this must not backtrack.
 _VERSION_NUMBER: Final = re.compile(r"(?<![0-9a-f])[a-f]*+[0-9][0-9a-f]*")

@@ -76,4 +76,5 @@ async def _fetch(fetcher: Fetcher, group: GroupKey, version: t.FileView, batch: 
             batch.silent_peer_ids |= request.unresponsive_peer_ids
             batch.note_failure(request.answered.peers)
             raise
+        batch.note_success(request.answered.peer_ids)
         await fetcher.save(manifest)  # Another fetch has the slot while the disk is flushed.

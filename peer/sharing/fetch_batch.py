@@ -34,9 +34,9 @@ class FetchBatch:
         self.pages.update((page.hash, page) for page in manifest.pages[:-1])
         self.latest = manifest
 
-    def note_success(self, peer: t.SwarmPeer) -> None:
-        self.sender = peer
-        del self._failures[peer.peer_id]
+    def note_success(self, sender_ids: Iterable[str]) -> None:
+        for peer_id in sender_ids:
+            del self._failures[peer_id]
 
     def note_failure(self, listed: Iterable[t.SwarmPeer]) -> None:
         """Give up on the peers that keep responding without the versions that they are listed for."""

@@ -216,9 +216,12 @@ class History:
         return unreadable
 
     def _unlisted(self, of: TrashRow, file_hashes: set[bytes]) -> set[bytes]:
-        """Return the files that an entry's share neither serves already, nor has in a `VersionToKeep`."""
+        """Return the files that an entry's share neither serves already, nor has in a `VersionToKeep`.
+
+        A spare snapshot needs the first, or it could bring back a file that the user has freed meanwhile.
+        """
         unlisted = file_hashes - self._index.served_in_share(of, file_hashes)
-        for version in self._versions_to_keep() if unlisted else ():
+        for version in self._versions_to_keep() if unlisted and not of.is_spare else ():
             if (version.group, version.share_id) == (of.group, of.share_id) and (
                 manifest := self._store.manifest(version.manifest_id)
             ):
