@@ -18,8 +18,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from trimaran.errors import TrimaranError, interrupted_error
-from trimaran.reports import FileRange, RangeHeader
-from trimaran.rpc.files import ENTRIES_MAX, RESTARTS_MAX
+from trimaran.rpc.files import ENTRIES_MAX, RESTARTS_MAX, FileRange, RangeHeader
 
 SHARES_AT_ONCE: Final = 16
 

@@ -18,7 +18,7 @@ from peer.rpc.shares import browse
 from peer.rpc.shares.range_reads import read_range
 from trimaran import reports as r
 from trimaran.errors import ErrorDocument, NotFoundError, TrimaranError
-from trimaran.rpc.files import Files
+from trimaran.rpc.files import FileRange, Files, RangeHeader
 
 
 @handles(Files._read)
@@ -32,8 +32,8 @@ async def read(host: Host, entry: r.Entry, start: Count, end: Count, on_data: Se
 async def read_ranges(
     host: Host,
     shared: str,
-    ranges: list[r.FileRange],
-    on_header: Callable[[r.RangeHeader], None],
+    ranges: list[FileRange],
+    on_header: Callable[[RangeHeader], None],
     on_data: SendData,
 ) -> None:
     version, unresolved = await browse.resolve_version(host, shared), deque(ranges)
@@ -55,9 +55,9 @@ async def read_ranges(
         found, size_bytes = window.popleft()
         window_bytes -= size_bytes
         if isinstance(found, TrimaranError):
-            on_header(r.RangeHeader(error=(ErrorDocument.from_error(found), found.exit_code)))
+            on_header(RangeHeader(error=(ErrorDocument.from_error(found), found.exit_code)))
             continue
-        on_header(r.RangeHeader(found.end - found.start))
+        on_header(RangeHeader(found.end - found.start))
         # A single range may be one of a series of calls, so what follows it is predicted.
         reading = read_range(host, *found, reads_whole_range=True, upcoming=upcoming if ranges[1:2] else None)
         async with aclosing(reading) as parts:
@@ -66,7 +66,7 @@ async def read_ranges(
         upcoming = []
 
 
-async def _resolve_range(version: browse.Version, wanted: r.FileRange) -> Span | TrimaranError:
+async def _resolve_range(version: browse.Version, wanted: FileRange) -> Span | TrimaranError:
     try:
         entry = await version._replace(path=wanted.path.strip("/")).find_file()
     except TrimaranError as error:
