@@ -19,6 +19,7 @@ from typing import Final, NamedTuple
 
 from peer.home.records import GroupKey
 from peer.manifest import FileEntry, Manifest
+from peer.paths import conflict_original_path
 from peer.storage.staging import Missing
 from peer.storage.store import Store
 from peer.swarm.deltas import base_bytes_max, read_base
@@ -167,7 +168,7 @@ class Bases:
 
 def _likenesses(path: str) -> Iterator[tuple[str, str]]:
     """Yield what a renamed file may have kept, most telling first. Many paths contain a version, a date or a hash."""
-    folder, _, name = path.rpartition("/")
+    folder, _, name = (conflict_original_path(path) or path).rpartition("/")
     folder = _VERSION_NUMBER.sub("", folder)
     yield folder, name
     yield folder, _VERSION_NUMBER.sub("/", name)

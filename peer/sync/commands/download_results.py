@@ -73,6 +73,7 @@ async def describe_download(
         unsafe_paths=result.unsafe_paths,
         outdated_files=result.outdated_files,
         extra_paths=extra_paths,
+        withdrawn_files=result.withdrawn_files,
     )
 
 

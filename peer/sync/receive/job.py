@@ -31,6 +31,7 @@ class UpdateResult:
     trashed: list[TrashRow] = field(default_factory=list)
     unsafe_paths: list[str] = field(default_factory=list)
     outdated_files: int = 0  # Outside the selection.
+    withdrawn_files: int = 0  # Inside it.
     is_own_copy: bool = False  # A file had the right content without having come from the group.
 
 

@@ -367,6 +367,7 @@ def _without_blocked_files(
     if not (blocked := {file.file_hash: file.path for file in withdrawn.blocked_in(manifest)}):
         return wanted
     rest = {path: item for path, item in wanted.items() if item.content not in blocked}
+    job.result.withdrawn_files = len(wanted) - len(rest)
     is_nothing_left = len(rest) < len(wanted) and all(item.is_folder for item in rest.values())
     if is_nothing_left and (job.is_partial_get or manifest.kind == "file"):
         first = next(item for item in wanted.values() if item.content in blocked)

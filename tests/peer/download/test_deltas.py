@@ -149,6 +149,19 @@ async def test_the_first_edit_of_a_received_file_has_a_base(devices: Devices, tm
     assert 0 < uploaded_bytes(ben) < SIZE // 100
 
 
+async def test_both_sides_of_a_conflict_have_a_base(devices: Devices, tmp_path: Path) -> None:
+    ana, ben = await two_way(devices, tmp_path, {"data": OLD})
+    await until(lambda: "db/data" in snapshots(ben) & snapshots(ana))
+    await ben.stop()
+    before = uploaded_bytes(ana)
+    write(tmp_path / "bens/db", data=edited(OLD, b"b"))
+    write(tmp_path / "anas/db", data=edited(OLD, b"a"))
+    await eventually(lambda: ana.log("boats/db"), lambda versions: len(versions) == 2)
+    await ben.start()
+    await until(lambda: len(files := read(tmp_path / "anas/db")) == 2 and files == read(tmp_path / "bens/db"))
+    assert uploaded_bytes(ana) - before + uploaded_bytes(ben) < SIZE // 50
+
+
 async def test_received_files_take_only_spare_space_and_give_it_up_first(
     devices: Devices, tmp_path: Path
 ) -> None:

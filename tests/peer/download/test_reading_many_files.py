@@ -6,6 +6,7 @@ import asyncio
 import os
 from collections import Counter
 from collections.abc import Callable
+from operator import methodcaller
 from pathlib import Path
 from typing import Any
 
@@ -147,3 +148,17 @@ async def test_a_removal_counts_without_its_event(
         monkeypatch.setattr(TrackerAgent, "has_current_views", False)
     await ada.rm("boats/array")
     await fails("not-found", reader.files.stat("boats/array@1/c/1"))
+
+
+async def test_a_purged_file_does_not_look_missing(devices: Devices, tmp_path: Path) -> None:
+    ada = await devices.add("ada")
+    await ada.share(write_content(tmp_path / "array", {"c/0": b"kept", "c/1": b"secret", "d/0": b"other"}))
+    await ada.purge("boats/array/c/1")
+    root = "boats/array@1"
+    for method, path in (("cat_file", "c/1"), ("open", "c/1"), ("exists", "c/1"), ("ls", "c"), ("find", "")):
+        await fails("withdrawn", with_fs(ada, methodcaller(method, f"{root}/{path}")))
+    assert await with_fs(ada, lambda fs: fs.cat([f"{root}/c/0", f"{root}/c/2"], on_error="omit")) == {
+        f"{root}/c/0": b"kept"
+    }
+    assert await with_fs(ada, lambda fs: fs.find(f"{root}/d")) == [f"{root}/d/0"]
+    assert (await ada.get(root, tmp_path / "out")).withdrawn_files == 1

@@ -73,6 +73,15 @@ def test_several_paths_go_to_the_only_group(
     assert ana.rejection("share", str(a)) == (2, "You are in several groups: choir, crew.")
 
 
+def test_get_reports_a_missing_path_beside_an_existing_one(ana: Person, tmp_path: Path) -> None:
+    (tmp_path / "parts").mkdir()
+    (tmp_path / "parts/here").write_text("here")
+    ana.answer("share", str(tmp_path / "parts"), "--group", "crew")
+    code, message = ana.rejection("get", "crew/parts/here", "crew/parts/typo", "-o", str(tmp_path / "out"))
+    assert code == 3 and "typo" in message
+    assert (tmp_path / "out/parts/here").read_text() == "here"
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(("version", "is_replaced"), [("1.2.0", True), ("9.0.0", False)])
 def test_any_command_replaces_an_older_daemon_and_is_refused_by_a_newer_one(

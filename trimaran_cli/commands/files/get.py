@@ -150,6 +150,11 @@ def get(
             exit_code = run_calls(
                 client, calls, partial(_print_report, out), out, display, calls_max=CALLS_MAX
             )
+        for argument in shared if not exit_code else ():
+            # The paths of one share are one download, which succeeds if any of them exists.
+            _, name, path = parse_path_in_group(strip_scheme(argument))
+            if path and len(shared) > 1 and not os.path.lexists(output / name.partition("@")[0] / path):
+                client.files.stat(strip_scheme(argument))
         if exit_code and shared[0].lower().endswith(".torrent") and Path(shared[0]).is_file():
             out.note(f"If you mean the torrent file: {command_line('get', f'./{shared[0]}')}")
         if not seed and exit_code == Exit.DONE:
@@ -277,6 +282,8 @@ def _print_report(out: Output, report: DownloadResult) -> None:
         lines.append(
             f"  The folder has {format_count(report.outdated_files, 'file')} of another version. To update all: {whole}"
         )
+    if report.withdrawn_files:
+        lines.append(f"  Warning: it lacks {format_count(report.withdrawn_files, 'purged file')}.")
     if report.extra_paths:
         lines.append(
             f"  Warning: the folder also has {format_count(len(report.extra_paths), 'path')} that the version lacks:"

@@ -84,6 +84,8 @@ def log(
         "MESSAGE",
     )
     empty = " since then." if since else ". Check the spelling of the path."
+    if history.warnings:
+        empty = " that are known here."
     common.output.result_table(history.changes, columns, rows, empty=f"{shared} has no versions{empty}")
     common.output.note(*history.warnings)
 
