@@ -9,8 +9,11 @@ import time
 from collections.abc import Sequence
 from typing import Final
 
+from msgspec.structs import replace
+
 from peer.home.records import GroupKey
 from peer.manifest import Manifest
+from peer.storage.rows import FileStatus
 from peer.storage.store import LastTree, Store
 from peer.swarm.messages import Range
 from trimaran.chunks import buffer_for
@@ -53,6 +56,8 @@ def read_base(
                 continue
             bytes_max -= read_bytes
             buffer, offset = buffer_for(chunks), chunks[0].offset
-            if not store.read(places[entry.file_hash], chunks, buffer, folders, may_lack=True):
+            # A base is optional, so a failed read must not have the file checked. Another program may just have it open.
+            hints = [replace(place, status=FileStatus.CHANGED) for place in places[entry.file_hash]]
+            if not store.read(hints, chunks, buffer, folders, may_lack=True):
                 parts[index] = buffer[start - offset : end - offset]
     return parts

@@ -85,6 +85,7 @@ async def test_scattered_edits_cost_few_bytes(devices: Devices, tmp_path: Path) 
     assert await cost_of_update(ana, ben, tmp_path) < SIZE // 100
 
 
+@pytest.mark.long
 async def test_a_table_that_loses_rows_and_gains_others_is_found_again(
     devices: Devices, tmp_path: Path
 ) -> None:
@@ -240,6 +241,7 @@ async def test_withdrawing_the_base_aborts_a_delta(devices: Devices, tmp_path: P
     ],
     ids=["unknown range", "negative mask", "no mask", "short frame", "no encoding"],
 )
+@pytest.mark.ci_cases("unknown range", "short frame")
 async def test_a_faulty_delta_changes_no_file(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, spoil: Callable[[Piece], Piece]
 ) -> None:

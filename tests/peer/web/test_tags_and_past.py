@@ -186,8 +186,10 @@ async def test_a_folder_is_shown_as_it_was(
 
     log = HANDLERS["client.log"]
 
-    async def log_of_gone_versions(host: object, shared: str, count: int | None, since: None) -> Any:
-        history = to_builtins(await log(host, shared, count, since))
+    async def log_of_gone_versions(
+        host: object, shared: str, count: int | None, since: None, on_note: Any
+    ) -> Any:
+        history = to_builtins(await log(host, shared, count, since, on_note))
         for change in history["changes"]:
             change |= {"is_gone": True, "available": "no"}
         return history

@@ -25,7 +25,8 @@ WAIT_SECONDS_MAX = 300
 def team(tmp_path: Path) -> Team:
     """Ana, who has the tracker, and Ben. Both sync `crew/work` in the directory `work` beside their homes."""
     ana, ben = Person(tmp_path / "ana/home"), Person(tmp_path / "ben/home")
-    write(work_of(ana), {"plan.txt": "first", "old.txt": "old", "notes.txt": "first", "draft.txt": "draft"})
+    old = "old " * 100_000  # Peers exchange their releases only for a download of several pieces.
+    write(work_of(ana), {"plan.txt": "first", "old.txt": old, "notes.txt": "first", "draft.txt": "draft"})
     ben.home.parent.mkdir()
     ana.answer("start", "--name", "ana", "--base-port", str(free_base_port(1)))
     ana.answer("group", "create", "crew")
