@@ -181,7 +181,7 @@ def started(
         variables["TRIMARAN_CA"] = str(trackers.ca)
         variables["TRIMARAN_PASSWORD"] = PASSWORD
         sharer = Person(folder / "sharer", hosts[0], variables)
-        receiver = Person(folder / "receiver", hosts[1], variables)
+        receiver = Person(folder / "receiver", hosts[1], variables | {"TRIMARAN_MACHINE": "receiver"})
         run(sharer, "register", "bench")
         run(sharer, "group", "create", GROUP)
         run(receiver, "login", "bench")
