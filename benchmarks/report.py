@@ -41,7 +41,6 @@ TITLES = {
         "django": "Django 5.1.3 to 5.1.4",
         "scipy": "SciPy 1.14.0 to 1.14.1",
         "pillow": "Pillow 11.1.0 to 11.2.1",
-        "one-byte": "One byte in a 2 GB folder",
         "large-file": "A file of 512 MiB",
     },
     "survey": {
