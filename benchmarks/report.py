@@ -47,6 +47,7 @@ TITLES = {
         "separate-files": "Separate files",
         "reads": "Cold reads through fsspec, 50 ms",
         "large-share": "A large share",
+        "bulk": "Large downloads",
         "history": "History",
         "rename": "Renaming in a two-way folder",
     },

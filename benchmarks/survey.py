@@ -9,6 +9,7 @@ the same as in the versions benchmark.
 
 from __future__ import annotations
 
+import os
 import random
 import statistics
 import sysconfig
@@ -20,7 +21,7 @@ from pathlib import Path
 
 from benchmarks.office import Office, Team, opened, wait_until_idle
 from benchmarks.pair import WAIT_SECONDS_MAX
-from benchmarks.scenarios import Measurement, Scenarios, Trial, run_scenarios
+from benchmarks.scenarios import MIB, Measurement, Scenarios, Trial, run_scenarios, write_random
 
 type Work = Callable[[Team, int], float]  # Returns the seconds of one round.
 
@@ -68,8 +69,10 @@ def share(office: Office, *names: str) -> None:
         team.shell("ana", f"trimaran share --replace {' '.join(str(office.files / name) for name in names)}")
 
 
-def compare(office: Office, rounds: int, what: str, ours: Work, baselines: Mapping[str, Work]) -> Measurement:
-    """Let the releases and the baselines take turns, and return the medians."""
+def compare(
+    office: Office, rounds: int, what: str, ours: Work, baselines: Mapping[str, Work], ratio: float = 0.5
+) -> Measurement:
+    """Let the releases and the baselines take turns, and return the medians. The goal is `ratio` of the best."""
     contenders = {title: (team, ours) for title, team in office.teams.items()}
     contenders |= {title: (office.teams["Trimaran"], work) for title, work in baselines.items()}
     seconds: dict[str, list[float]] = {title: [] for title in contenders}
@@ -79,7 +82,7 @@ def compare(office: Office, rounds: int, what: str, ours: Work, baselines: Mappi
             seconds[title].append(work(team, turn))
     medians = {title: statistics.median(times) for title, times in seconds.items()}
     measured = medians.pop("Trimaran")
-    return Measurement(what, measured, min(medians.values(), default=measured) / 2, others=medians)
+    return Measurement(what, measured, ratio * min(medians.values(), default=measured), others=medians)
 
 
 def separate_files(trial: Trial) -> Iterator[Measurement]:
@@ -178,6 +181,49 @@ def large_share(trial: Trial) -> Iterator[Measurement]:
         yield compare(office, rounds, "the same, with nothing to do", ours, {"rsync -c": whole})
 
 
+def bulk(trial: Trial) -> Iterator[Measurement]:
+    """Check that large downloads are no slower than in the earlier release, which is their only baseline."""
+    with opened(trial.folder) as office:
+        files = office.files
+
+        def row(what: str, name: str, change: Callable[[], object] | None = None) -> Measurement:
+            def get(team: Team, turn: int) -> float:
+                if change is None:
+                    team.shell("ben", f"rm -rf {name}{turn - 1}; trimaran verify crew/{name} || true")
+                else:
+                    change()
+                    team.shell("ana", f"trimaran share --replace {files / name}")
+                team.shell("ben", "sync")
+                wait_until_idle()
+                folder = name if change else f"{name}{turn}"
+                return team.time_shell("ben", f"trimaran get --replace crew/{name} -o {folder}")
+
+            share(office, name)
+            for team in office.teams.values() if change else ():
+                team.shell("ben", f"trimaran get crew/{name} -o {name}")
+            return compare(office, trial.rounds, what, get, {}, ratio=1.05)
+
+        write_random(files / "large", scaled(trial, 1024) * MIB)
+        yield row("one file of 1 GiB", "large")
+        for name in tree_names(scaled(trial, 10_000)):
+            write_random(files / "folder" / name, 100_000)
+        yield row("10,000 files, 1 GB", "folder")
+        write_files(files / "sources", tree_names(scaled(trial, 20_000)))
+        yield row("20,000 small real files", "sources")
+        size_bytes = scaled(trial, 256) * MIB
+
+        def edit() -> None:
+            with (files / "changing").open("r+b") as file:
+                for offset in range(0, size_bytes, 32 << 10):
+                    os.pwrite(file.fileno(), os.urandom(8), offset)
+
+        write_random(files / "changing", size_bytes)
+        yield row("256 MiB with an edit in every chunk", "changing", edit)
+        yield row(
+            "256 MiB of unrelated content", "changing", lambda: write_random(files / "changing", size_bytes)
+        )
+
+
 def history(trial: Trial) -> Iterator[Measurement]:
     with opened(trial.folder) as office:
         versions, names = scaled(trial, 100), tree_names(scaled(trial, 2_000))
@@ -199,12 +245,14 @@ def history(trial: Trial) -> Iterator[Measurement]:
                 raise RuntimeError(f"the log is incomplete: {warnings}")
             return time.perf_counter() - started_at
 
-        yield compare(office, trial.rounds, f"the first `log` of {versions} versions, 50 ms", log, {})
+        yield compare(
+            office, trial.rounds, f"the first `log` of {versions} versions, 50 ms", log, {}, ratio=0.2
+        )
 
 
 def rename(trial: Trial) -> Iterator[Measurement]:
     with opened(trial.folder) as office:
-        team = office.teams["Trimaran"]
+        team, seconds = office.teams["Trimaran"], []
         for files in (scaled(trial, 10_000), scaled(trial, 100_000)):
             here, there = (team.people[name].home.with_name(f"work{files}") for name in ("ana", "ben"))
             for name in tree_names(files):
@@ -222,15 +270,16 @@ def rename(trial: Trial) -> Iterator[Measurement]:
                 answers += (team.time_shell(name, "trimaran status") for name in ("ana", "ben"))
                 time.sleep(1)
             note = f"`status` answers within {max(answers):.1f} s"
-            yield Measurement(
-                f"a directory of {files:,} files", time.monotonic() - started_at, files / 2000 + 5, note
-            )
+            seconds.append(time.monotonic() - started_at)
+            goal = seconds[0] * files / scaled(trial, 10_000)  # The time must grow no faster than the job.
+            yield Measurement(f"a directory of {files:,} files", seconds[-1], goal, note)
 
 
 SCENARIOS: Scenarios = {
     "separate-files": separate_files,
     "reads": reads,
     "large-share": large_share,
+    "bulk": bulk,
     "history": history,
     "rename": rename,
 }

@@ -94,7 +94,7 @@ def test_a_new_version_is_measured_by_every_route(tmp_path: Path) -> None:
 
 @pytest.mark.long
 def test_small_operations_are_surveyed(tmp_path: Path) -> None:
-    assert output_of(tmp_path, "benchmarks.survey --scale 0.02 --rounds 1 --keep=").count("'verdict'") == 17
+    assert output_of(tmp_path, "benchmarks.survey --scale 0.02 --rounds 1 --keep=").count("'verdict'") == 22
 
 
 @pytest.mark.long

@@ -1,6 +1,6 @@
 """The RPC protocol between a client and the daemon, on the Unix socket `HOME/control.sock`.
 
-Each message is a 4-byte big-endian length followed by msgpack. A connection carries one call: the client sends
+Each message is a 4-byte big-endian length followed by msgpack. A connection carries one call at a time: the client sends
 `Call`, and the daemon responds with `Accepted`, an `Event` for each callback invocation, and finally `Result` or
 `Failure`. A client cancels the call by closing its side. The callback `on_data` gets `Data` messages instead of
 events; they are never dropped, so a slow client applies backpressure. While a call runs, the daemon also sends
@@ -32,6 +32,7 @@ from trimaran.releases import is_later, release_of
 EXIT: Final = "exit"
 LENGTH: Final = struct.Struct(">I")
 MESSAGE_BYTES_MAX: Final = 256 << 20
+IDLE_SECONDS_MAX: Final = 1.0  # The daemon closes a connection that gets no further call for this long.
 WAITING_SECONDS: Final = 2.5  # The interval between `Waiting` messages.
 
 
@@ -40,7 +41,7 @@ class Call(Struct, frozen=True):
     arguments: dict[str, Any]
     build: str
     options: Any = None  # The caller's `HomeOptions`. They are decoded only if the call is served.
-    environment: str = ""  # The caller's `environment_digest`.
+    environment: str = ""  # The caller's `environment_digest`, in the first call of a connection.
 
 
 class Accepted(Struct, frozen=True, tag="accepted"):

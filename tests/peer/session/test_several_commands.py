@@ -21,6 +21,7 @@ from testkit.trackers.in_memory import PASSWORD
 from testkit.waiting import until
 from trimaran.client import Client
 from trimaran.daemon.connection import ask_to_exit
+from trimaran.daemon.lifecycle import connect_to_daemon
 from trimaran.errors import Exit, NotFoundError, TrimaranError, UnfinishedError, UsageError
 from trimaran.protocol import Call, build_id, encode_message
 from trimaran.reports import Limits, Progress, State
@@ -253,6 +254,27 @@ async def test_a_call_that_arrives_while_the_peer_stops_is_not_accepted(devices:
     writer.write(encode_message(Call("transfers.list", {}, build_id())))
     assert await reader.read() == b""
     writer.close()
+
+
+async def test_calls_in_a_row_share_a_socket_and_survive_a_restart(
+    devices: Devices, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for module in ("trimaran.daemon.connection", "peer.daemon.control_server"):
+        monkeypatch.setattr(f"{module}.IDLE_SECONDS_MAX", 600)
+    ada, opened = await devices.add("ada"), []
+
+    def connect(home: Path) -> socket.socket | None:
+        opened.append(connect_to_daemon(home))
+        return opened[-1]
+
+    monkeypatch.setattr("trimaran.daemon.connection.connect_to_daemon", connect)
+    with trimaran.connect(ada.home) as client:
+        for count in (1, 2):
+            for _ in range(5):
+                assert await in_thread(client.transfers.list) == []
+            assert len(opened) == count
+            await ada.restart()
+    assert [sock.fileno() for sock in opened] == [-1, -1]
 
 
 async def test_an_unexpected_error_of_the_running_peer_leaves_a_crash_log(
