@@ -77,7 +77,7 @@ def compare(
     contenders |= {title: (office.teams["Trimaran"], work) for title, work in baselines.items()}
     seconds: dict[str, list[float]] = {title: [] for title in contenders}
     for turn in range(rounds):
-        for title, (team, work) in contenders.items():
+        for title, (team, work) in list(contenders.items())[:: -1 if turn % 2 else 1]:
             wait_until_idle()
             seconds[title].append(work(team, turn))
     medians = {title: statistics.median(times) for title, times in seconds.items()}
@@ -200,7 +200,7 @@ def bulk(trial: Trial) -> Iterator[Measurement]:
 
             share(office, name)
             for team in office.teams.values() if change else ():
-                team.shell("ben", f"trimaran get crew/{name} -o {name}")
+                team.shell("ben", f"trimaran get --replace crew/{name} -o {name}")
             return compare(office, trial.rounds, what, get, {}, ratio=1.05)
 
         write_random(files / "large", scaled(trial, 1024) * MIB)

@@ -18,6 +18,7 @@ SLOW_BYTES_PER_SECOND: Final = 30e6
 MEASURED_BYTES_MIN: Final = (
     2 << 20
 )  # Fewer bytes fit into buffers and bursts, and so make any link look fast.
+SAMPLE_BYTES_MIN: Final = 128 << 10  # Fewer bytes cannot even show that a link is slow.
 BURST_SECONDS: Final = 0.05
 BURST_BYTES_MIN: Final = 64 * 1024
 
@@ -93,6 +94,13 @@ class LinkMeter:
             self._total_bytes < MEASURED_BYTES_MIN
             or self._rate.bytes_per_second(now) <= SLOW_BYTES_PER_SECOND
         )
+
+    def needs_sample(self, now: float) -> bool:
+        """Whether the link may be fast, although too few bytes have arrived to show it."""
+        may_be_fast = (
+            self._total_bytes < SAMPLE_BYTES_MIN or self._rate.bytes_per_second(now) > SLOW_BYTES_PER_SECOND
+        )
+        return may_be_fast and self._total_bytes < MEASURED_BYTES_MIN
 
 
 class Latency:

@@ -85,6 +85,18 @@ async def test_scattered_edits_cost_few_bytes(devices: Devices, tmp_path: Path) 
     assert await cost_of_update(ana, ben, tmp_path) < SIZE // 100
 
 
+@pytest.mark.parametrize("is_fast", [False, True])
+async def test_a_long_series_of_deltas_measures_the_link(
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_fast: bool
+) -> None:
+    monkeypatch.setattr("peer.strategy.bandwidth.SLOW_BYTES_PER_SECOND", 0 if is_fast else 1e15)
+    monkeypatch.setattr("peer.download.driver.PIECES_BEFORE_SAMPLE", 2)
+    old = random.Random(3).randbytes(12 * SIZE)
+    ana, ben = await upgrade(devices, tmp_path, {"data": old}, {"data": edited(old)})
+    cost = await cost_of_update(ana, ben, tmp_path)
+    assert cost > SIZE / 2 if is_fast else cost < SIZE / 4
+
+
 @pytest.mark.long
 async def test_a_table_that_loses_rows_and_gains_others_is_found_again(
     devices: Devices, tmp_path: Path

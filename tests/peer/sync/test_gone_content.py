@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
+from contextlib import nullcontext
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
@@ -59,6 +62,26 @@ async def test_every_command_says_that_an_overwritten_file_is_gone(
     await fails(GONE, ben.call(lambda client: client.open(f"{SHARE}@1/plan").read()))
     await fails(GONE, ben.call(lambda client: client.cached_path(f"{SHARE}@1")))
     assert await ben.call(lambda client: client.open(f"{SHARE}@1/other").read()) == b"stays"
+
+
+async def test_a_download_from_a_seeder_does_not_search_for_gone_files(
+    devices: Devices, tmp_path: Path
+) -> None:
+    """The search reads every file that has arrived."""
+    ana, ben = await devices.add("ana"), await devices.add("ben")
+    await ana.share(write(tmp_path, first="1") / "first")
+    await ben.get("boats/first", tmp_path / "out")  # Ben now learns of new shares from events.
+    await ana.share(write(tmp_path, second=os.urandom(2 << 20)) / "second")
+    with mock.patch("peer.download.download.failing_if_gone") as watch:
+        watch.return_value = nullcontext()
+        download = asyncio.create_task(
+            ben.get("boats/second", tmp_path / "out", down_bytes_per_second=100_000)
+        )
+        await ben.until_transfers(lambda rows: any(row.name == "second" and row.done_bytes for row in rows))
+        _, is_search_due = watch.call_args.args
+        assert not is_search_due()
+        await ben.transfers.cancel("boats/second")
+        await fails("cancelled", download)
 
 
 async def test_a_version_whose_manifest_is_on_no_device_is_gone(devices: Devices, tmp_path: Path) -> None:
