@@ -181,46 +181,54 @@ def large_share(trial: Trial) -> Iterator[Measurement]:
         yield compare(office, rounds, "the same, with nothing to do", ours, {"rsync -c": whole})
 
 
+def beside_earlier(
+    office: Office, rounds: int, what: str, name: str, change: Callable[[], object] | None = None
+) -> Measurement:
+    """Time `get` of a share, or of its update after each `change`. The earlier release is the only baseline."""
+
+    def get(team: Team, turn: int) -> float:
+        if change is None:
+            team.shell("ben", f"rm -rf {name}{turn - 1}; trimaran verify crew/{name} || true")
+        else:
+            change()
+            team.shell("ana", f"trimaran share --replace {office.files / name}")
+        wait_until_idle()
+        return team.time_shell("ben", f"trimaran get --replace crew/{name} -o {name}{'' if change else turn}")
+
+    share(office, name)
+    for team in office.teams.values() if change else ():
+        team.shell("ben", f"trimaran get --replace crew/{name} -o {name}")
+    return compare(office, rounds, what, get, {}, ratio=1.05)
+
+
 def bulk(trial: Trial) -> Iterator[Measurement]:
-    """Check that large downloads are no slower than in the earlier release, which is their only baseline."""
     with opened(trial.folder) as office:
-        files = office.files
-
-        def row(what: str, name: str, change: Callable[[], object] | None = None) -> Measurement:
-            def get(team: Team, turn: int) -> float:
-                if change is None:
-                    team.shell("ben", f"rm -rf {name}{turn - 1}; trimaran verify crew/{name} || true")
-                else:
-                    change()
-                    team.shell("ana", f"trimaran share --replace {files / name}")
-                team.shell("ben", "sync")
-                wait_until_idle()
-                folder = name if change else f"{name}{turn}"
-                return team.time_shell("ben", f"trimaran get --replace crew/{name} -o {folder}")
-
-            share(office, name)
-            for team in office.teams.values() if change else ():
-                team.shell("ben", f"trimaran get --replace crew/{name} -o {name}")
-            return compare(office, trial.rounds, what, get, {}, ratio=1.05)
-
-        write_random(files / "large", scaled(trial, 1024) * MIB)
-        yield row("one file of 1 GiB", "large")
+        write_random(office.files / "large", scaled(trial, 1024) * MIB)
+        yield beside_earlier(office, trial.rounds, "one file of 1 GiB", "large")
         for name in tree_names(scaled(trial, 10_000)):
-            write_random(files / "folder" / name, 100_000)
-        yield row("10,000 files, 1 GB", "folder")
-        write_files(files / "sources", tree_names(scaled(trial, 20_000)))
-        yield row("20,000 small real files", "sources")
-        size_bytes = scaled(trial, 256) * MIB
+            write_random(office.files / "folder" / name, 100_000)
+        yield beside_earlier(office, trial.rounds, "10,000 files, 1 GB", "folder")
+        write_files(office.files / "sources", tree_names(scaled(trial, 20_000)))
+        yield beside_earlier(office, trial.rounds, "20,000 small real files", "sources")
+
+
+def fast_link(trial: Trial) -> Iterator[Measurement]:
+    with opened(trial.folder) as office:
+        path, size_bytes = office.files / "changing", scaled(trial, 256) * MIB
 
         def edit() -> None:
-            with (files / "changing").open("r+b") as file:
+            with path.open("r+b") as file:
                 for offset in range(0, size_bytes, 32 << 10):
                     os.pwrite(file.fileno(), os.urandom(8), offset)
 
-        write_random(files / "changing", size_bytes)
-        yield row("256 MiB with an edit in every chunk", "changing", edit)
-        yield row(
-            "256 MiB of unrelated content", "changing", lambda: write_random(files / "changing", size_bytes)
+        write_random(path, size_bytes)
+        yield beside_earlier(office, trial.rounds, "256 MiB with an edit in every chunk", path.name, edit)
+        yield beside_earlier(
+            office,
+            trial.rounds,
+            "256 MiB of unrelated content",
+            path.name,
+            lambda: write_random(path, size_bytes),
         )
 
 
@@ -280,6 +288,7 @@ SCENARIOS: Scenarios = {
     "reads": reads,
     "large-share": large_share,
     "bulk": bulk,
+    "fast-link": fast_link,
     "history": history,
     "rename": rename,
 }

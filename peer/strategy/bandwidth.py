@@ -95,12 +95,12 @@ class LinkMeter:
             or self._rate.bytes_per_second(now) <= SLOW_BYTES_PER_SECOND
         )
 
-    def needs_sample(self, now: float) -> bool:
-        """Whether the link may be fast, although too few bytes have arrived to show it."""
-        may_be_fast = (
-            self._total_bytes < SAMPLE_BYTES_MIN or self._rate.bytes_per_second(now) > SLOW_BYTES_PER_SECOND
-        )
-        return may_be_fast and self._total_bytes < MEASURED_BYTES_MIN
+    def sample_bytes(self, now: float) -> int:
+        """Return how much more should be sent to learn whether the link is fast. That is little until it seems so."""
+        if self._total_bytes < SAMPLE_BYTES_MIN:
+            return 3 * SAMPLE_BYTES_MIN
+        seems_fast = self._rate.bytes_per_second(now) > SLOW_BYTES_PER_SECOND
+        return MEASURED_BYTES_MIN if seems_fast and self._total_bytes < MEASURED_BYTES_MIN else 0
 
 
 class Latency:

@@ -90,7 +90,7 @@ async def test_a_long_series_of_deltas_measures_the_link(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_fast: bool
 ) -> None:
     monkeypatch.setattr("peer.strategy.bandwidth.SLOW_BYTES_PER_SECOND", 0 if is_fast else 1e15)
-    monkeypatch.setattr("peer.download.driver.PIECES_BEFORE_SAMPLE", 2)
+    monkeypatch.setattr("peer.download.driver.BYTES_BEFORE_SAMPLE", SIZE)
     old = random.Random(3).randbytes(12 * SIZE)
     ana, ben = await upgrade(devices, tmp_path, {"data": old}, {"data": edited(old)})
     cost = await cost_of_update(ana, ben, tmp_path)
