@@ -25,6 +25,7 @@ from trimaran.daemon.lifecycle import connect_to_daemon
 from trimaran.errors import Exit, NotFoundError, TrimaranError, UnfinishedError, UsageError
 from trimaran.protocol import Call, build_id, encode_message
 from trimaran.reports import Limits, Progress, State
+from trimaran.rpc.method import RpcMethod
 from trimaran.settings import HomeOptions
 from trimaran_cli.client import CommandClient
 
@@ -275,6 +276,27 @@ async def test_calls_in_a_row_share_a_socket_and_survive_a_restart(
             assert len(opened) == count
             await ada.restart()
     assert [sock.fileno() for sock in opened] == [-1, -1]
+
+
+async def test_a_late_event_does_not_reach_the_next_call_on_its_socket(
+    devices: Devices, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for module in ("trimaran.daemon.connection", "peer.daemon.control_server"):
+        monkeypatch.setattr(f"{module}.IDLE_SECONDS_MAX", 600)
+    ada, senders, notes = await devices.add("ada"), [], list[str]()
+
+    async def dispatch(_host: object, _name: str, _data: object, send_event: Any, _send_data: object) -> Any:
+        senders.append(send_event)
+        for number, send in enumerate(senders):
+            send("on_note", f"call {number}")
+            await asyncio.sleep(0)
+
+    monkeypatch.setattr("peer.daemon.control_server.dispatch", dispatch)
+    monkeypatch.setattr(RpcMethod, "decode_result", lambda _, value: value)
+    with trimaran.connect(ada.home) as client:
+        for _ in range(2):
+            await in_thread(client.files.deleted_from, "boats/work", on_note=notes.append)
+    assert notes == ["call 0", "call 1"]
 
 
 async def test_an_unexpected_error_of_the_running_peer_leaves_a_crash_log(
