@@ -170,7 +170,12 @@ async def test_a_single_file_is_checked_and_a_new_check_replaces_one_that_hangs(
 
 
 @pytest.mark.usefixtures("large_shares")
-async def test_a_version_is_not_deployed_in_part(devices: Devices, tmp_path: Path) -> None:
+async def test_a_version_is_not_deployed_in_part(
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(
+        "peer.sharing.gone.POLL_SECONDS", 3600
+    )  # The download gives up before the first search.
     ana, ben, model = await deploy_first(devices, tmp_path)
     await publish(ana, tmp_path, SECOND | {".vscode/tasks.json": b"{}"})
     await ben.until_skipped("model", "cannot-switch")
