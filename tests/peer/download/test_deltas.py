@@ -91,6 +91,8 @@ async def test_a_long_series_of_deltas_measures_the_link(
 ) -> None:
     monkeypatch.setattr("peer.strategy.bandwidth.SLOW_BYTES_PER_SECOND", 0 if is_fast else 1e15)
     monkeypatch.setattr("peer.download.driver.BYTES_BEFORE_SAMPLE", SIZE)
+    # A long delay would otherwise let all pieces be requested before the sample arrives.
+    monkeypatch.setattr("peer.strategy.peer_stats.SourcePeer._pipeline_depth", lambda *_: 2)
     old = random.Random(3).randbytes(12 * SIZE)
     ana, ben = await upgrade(devices, tmp_path, {"data": old}, {"data": edited(old)})
     cost = await cost_of_update(ana, ben, tmp_path)

@@ -14,7 +14,6 @@ from unittest.mock import Mock
 import pytest
 from aiohttp import web
 
-from peer.rpc.shares.sync_devices import NO_SOURCE_CODES
 from peer.sharing.listener import DESCRIPTORS
 from peer.storage.store import Store
 from peer.sync.scan.comparison import Comparison
@@ -208,13 +207,10 @@ async def test_an_edited_file_is_not_served_any_more(devices: Devices, tmp_path:
     ada, ben = await devices.add("ada"), await devices.add("ben")
     await ada.share(source, "boats")
     source.write_bytes(os.urandom(900_000))
-    getting = asyncio.create_task(ben.get("boats/hull.bin", tmp_path / "there"))
+    await fails("content-gone", ben.get("boats/hull.bin", tmp_path / "there"))
     await ada.until_transfers(lambda rows: [row.state for row in rows] == [State.CHANGED])
-    (row,) = await ben.until_transfers(lambda rows: rows and rows[0].reason_code in NO_SOURCE_CODES)
-    assert row.done_bytes == 0
+    assert sum(swarm.uploaded_bytes for swarm in ada.internals.engine.swarms) < 1000  # No chunk.
     assert not (tmp_path / "there/hull.bin").exists()
-    getting.cancel()
-    await asyncio.gather(getting, return_exceptions=True)
 
 
 async def test_a_download_is_paused_resumed_and_cancelled(devices: Devices, tmp_path: Path) -> None:

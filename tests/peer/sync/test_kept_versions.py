@@ -162,8 +162,9 @@ async def test_share_says_that_a_file_changed_before_it_was_copied(
 
 
 async def test_a_version_that_does_not_fit_evicts_nothing_and_is_copied_once_it_does(
-    devices: Devices, disk: Disk, tmp_path: Path
+    devices: Devices, disk: Disk, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr("peer.sync.publish.capture.RETRY_FACTOR", 0)  # Or a slow machine would wait long.
     ana = await disk.add(devices, "ana", timings=fast(rescan_seconds=0.2))
     await ana.share(model := write(tmp_path / "model", weights=blob(1, 3 * MIB)))
     disk.other_bytes = 32 * MIB
