@@ -33,8 +33,8 @@ demo: setup ## Share a file locally while the Raft leader is killed. FILE=path u
 lint: setup ## Run ruff, mypy --strict and import-linter.
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
-	! grep -rnE --include='*.py' --exclude-dir=system 'dir_fd=|mkdir\(mode=|os\.O_|st_blocks|\.lstat\(|\.is_symlink\(|add_signal_handler|pass_fds|"/(proc|sys|dev)/' \
-		state_machine cluster peer trimaran trimaran_cli  # Only trimaran.system may use these.
+	! grep -rnE --include='*.py' --exclude-dir=system --exclude-dir=mount 'dir_fd=|mkdir\(mode=|os\.O_|st_blocks|\.lstat\(|\.is_symlink\(|add_signal_handler|pass_fds|"/(proc|sys|dev)/' \
+		state_machine cluster peer trimaran trimaran_cli  # Only trimaran.system, and mounts on Linux, may use these.
 	$(BIN)/mypy
 	$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin -p state_machine -p cluster -p peer -p trimaran -p trimaran_cli
 	$(BIN)/mypy --platform win32 --cache-dir .mypy_cache/win32 -p state_machine -p cluster -p peer -p trimaran -p trimaran_cli
@@ -119,6 +119,7 @@ bench: $(VENV)/.test-tools ## Run the benchmarks (about two hours; see docs/benc
 	$(BIN)/python -m benchmarks.travel
 	$(BIN)/python -m benchmarks.versions
 	$(BIN)/python -m benchmarks.survey
+	$(BIN)/python -m benchmarks.mounts
 	$(BIN)/python -m benchmarks.report
 	$(BIN)/python -m benchmarks.swarm $(if $(FULL),--full)
 	$(BIN)/python -m benchmarks.reading

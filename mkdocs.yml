@@ -76,6 +76,7 @@ nav:
       - Work with files:
           - guides/web-ui.md
           - guides/sync.md
+          - guides/disk-space.md
           - guides/share.md
           - guides/versions.md
           - guides/replicas.md

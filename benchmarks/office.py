@@ -45,7 +45,7 @@ class Team:
 
     people: dict[str, Person]
 
-    def _output(self, name: str, *command: str) -> str:
+    def output(self, name: str, *command: str) -> str:
         person = self.people[name]
         result = subprocess.run(
             [*person.host.prefix, *command], env=person.environment, cwd=person.home.parent,
@@ -56,7 +56,7 @@ class Team:
         return result.stdout
 
     def shell(self, name: str, command: str) -> str:
-        return self._output(name, "sh", "-ec", command)
+        return self.output(name, "sh", "-ec", command)
 
     def time_shell(self, name: str, command: str) -> float:
         started_at = time.perf_counter()
@@ -65,7 +65,7 @@ class Team:
 
     def time_python(self, name: str, setup: str, code: str) -> float:
         """Return the seconds that `code` takes in a new interpreter, after `setup`."""
-        return float(self._output(name, "python", "-c", TIMED_PYTHON, setup, code).split()[-1])
+        return float(self.output(name, "python", "-c", TIMED_PYTHON, setup, code).split()[-1])
 
 
 @dataclass(frozen=True)

@@ -51,6 +51,7 @@ TITLES = {
         "history": "History",
         "rename": "A synced rename",
     },
+    "mounts": {"far-away": "50 ms away", "sequential": "On a LAN", "memory": "The mount and its daemon"},
     "travel": {
         "bad-network": "800 ms round trips and 5 % loss",
         "lid": "The leader's lid closes",

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import fnmatch
 import os
+import subprocess
 import threading
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
@@ -112,6 +113,19 @@ def paused_hashing() -> Iterator[Callable[[], bool]]:
             yield is_held.is_set
         finally:
             may_continue.set()
+
+
+@contextmanager
+def mounted_disk(directory: Path, megabytes: int) -> Iterator[Path]:
+    """Mount an empty file system of this size. It needs root."""
+    directory.mkdir(parents=True, exist_ok=True)
+    subprocess.run(
+        ["mount", "-t", "tmpfs", "-o", f"size={megabytes}m,mode=700", "none", directory], check=True
+    )
+    try:
+        yield directory
+    finally:
+        subprocess.run(["umount", "--lazy", directory], check=True)
 
 
 @contextmanager

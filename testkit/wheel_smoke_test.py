@@ -119,8 +119,9 @@ def _lower_bounds() -> list[str]:
     """Return the declared dependencies and extras, each pinned to the oldest version that it allows."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     requirements = list(project["dependencies"])
-    for extra in project["optional-dependencies"].values():
-        requirements += extra
+    for name, extra in project["optional-dependencies"].items():
+        if name != "mount":  # It needs a compiler. The tests of mounts install it.
+            requirements += extra
     return [requirement.replace(">=", "==", 1) for requirement in requirements]
 
 

@@ -89,6 +89,12 @@ class OpenFile(io.BufferedIOBase):
         self._position += len(line)
         return bytes(line)
 
+    def has_buffered(self, size: int) -> bool:
+        """Return whether `read(size)` would return without a fetch."""
+        return self._buffer_start <= self._position and self._end_of(size) <= self._buffer_start + len(
+            self._buffer
+        )
+
     def close(self) -> None:
         self._buffer = b""
         super().close()

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import BinaryIO, Final, Self
 
 from trimaran.errors import NoSpaceError, TrimaranError, usage_error
+from trimaran.hints import command_line
 from trimaran.reports import OnProgress, Progress, State
 from trimaran.system import locks
 from trimaran.system.durable_files import sync_all, sync_folder
@@ -125,7 +126,7 @@ def _marked(name: str, mark: str) -> str:
 def spool_write_error(error: OSError, folder: Path) -> TrimaranError:
     message = f"The input could not be saved in {folder}: {error.strerror}. Nothing of it is kept or shared."
     if error.errno in (errno.ENOSPC, errno.EDQUOT, errno.EFBIG):
-        hint = "Free disk space, or save the input to a file on another disk and pass its path."
+        hint = f"Save the input to a file on another disk and pass its path, or see what can be freed: {command_line('space')}"
         return NoSpaceError(message, code="no-space", hint=hint)
     return TrimaranError(message, code="not-saved", hint="Save the input to a file, and pass its path.")
 

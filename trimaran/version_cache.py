@@ -36,6 +36,7 @@ import os
 import re
 import shutil
 import stat
+import sys
 import time
 import uuid
 from collections import Counter
@@ -456,6 +457,10 @@ class VersionCache:
         ]
         is_enough = sum(version.record.size_bytes for version in candidates) >= lacking_bytes
         return self._remove(candidates, lacking_bytes if is_enough else 0)
+
+    def remove_unused(self, versions: Sequence[StoredVersion]) -> None:
+        """Remove those of the versions that no program has used since they were listed, with all that share their files."""
+        self._remove(versions, sys.maxsize)
 
     def _one_for_each_content(self) -> list[StoredVersion]:
         """Return the largest version of each content directory, for all clusters, least recently used first."""

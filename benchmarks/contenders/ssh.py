@@ -9,9 +9,31 @@ from pathlib import Path
 
 from benchmarks.contenders.contender import Contender, Run
 from testkit.network.ports import free_ports
+from testkit.network_namespaces import Host
 from testkit.processes import TICKS, Process, wait_until
 
 SSHD = "/usr/sbin/sshd"
+
+
+def start_sshd(folder: Path, host: Host) -> tuple[Process, int]:
+    """Start a server and return it with its port. Its clients use the files `key` and `ssh.conf` in the folder."""
+    key, (port,) = folder / "key", free_ports(1)
+    subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", key], check=True)
+    Path("/run/sshd").mkdir(exist_ok=True)
+    (folder / "sshd.conf").write_text(
+        f"ListenAddress {host.address}:{port}\nHostKey {key}\nAuthorizedKeysFile {key}.pub\nStrictModes no\n"
+        f"AuthenticationMethods publickey\nPidFile none\nSubsystem sftp internal-sftp\nSetEnv HOME={folder}\n"
+    )
+    # Use AES-GCM, as TLS does. With hardware support, it is faster than ssh's default cipher.
+    (folder / "ssh.conf").write_text(
+        f"HostName {host.address}\nPort {port}\nIdentityFile {key}\nCiphers aes128-gcm@openssh.com\n"
+        f"UserKnownHostsFile {folder}/known\nStrictHostKeyChecking accept-new\nBatchMode yes\n"
+    )
+    server = Process(
+        [SSHD, "-D", "-e", "-f", str(folder / "sshd.conf")], folder / "sshd.log", prefix=host.prefix
+    )
+    wait_until(lambda: "listening" in server.output(), 10, "sshd listens", [server])
+    return server, port
 
 
 class Rsync(Contender):
@@ -23,25 +45,8 @@ class Rsync(Contender):
         return None if is_here else "rsync or sshd is not installed (Debian: rsync, openssh-server)"
 
     def start(self) -> None:
-        folder, host = self.work.folder, self.work.seeders[0]
-        key, (port,) = folder / "key", free_ports(1)
-        subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", key], check=True)
-        Path("/run/sshd").mkdir(exist_ok=True)
-        (folder / "sshd.conf").write_text(
-            f"ListenAddress {host.address}:{port}\nHostKey {key}\nAuthorizedKeysFile {key}.pub\nStrictModes no\n"
-            f"AuthenticationMethods publickey\nPidFile none\nSubsystem sftp internal-sftp\nSetEnv HOME={folder}\n"
-        )
-        self.settings = folder / "ssh.conf"
-        # Use AES-GCM, as TLS does. With hardware support, it is faster than ssh's default cipher.
-        self.settings.write_text(
-            f"HostName {host.address}\nPort {port}\nIdentityFile {key}\nCiphers aes128-gcm@openssh.com\n"
-            f"UserKnownHostsFile {folder}/known\nStrictHostKeyChecking accept-new\nBatchMode yes\n"
-        )
-        server = Process(
-            [SSHD, "-D", "-e", "-f", str(folder / "sshd.conf")], folder / "sshd.log", prefix=host.prefix
-        )
-        self.processes.append(server)
-        wait_until(lambda: "listening" in server.output(), 10, "sshd listens", [server])
+        self.processes.append(start_sshd(self.work.folder, self.work.seeders[0])[0])
+        self.settings = self.work.folder / "ssh.conf"
 
     def copy(self, source: Path, folder: Path) -> str:
         """Return the shell command that copies `source` into `folder`."""

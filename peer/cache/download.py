@@ -255,7 +255,7 @@ class CacheDownload:
                     code="no-space",
                     hint="Set TRIMARAN_CACHE_DIR to a larger disk. To remove even the versions that programs may "
                     f"be using: {command_line('cache clear', in_use=True)}",
-                ) from error
+                ).at(self._cache.root) from error
 
     def _is_other_disk_full(self, error: Exception) -> bool:
         """Return whether a lack of space concerns the home, on a disk where eviction frees nothing. Blocks."""

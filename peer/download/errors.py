@@ -55,7 +55,7 @@ def no_space(folder: Path, what: str) -> TrimaranError:
         f"There is not enough space for {what} in {folder}.",
         code="no-space",
         hint="Free disk space and repeat the download, or choose another folder with -o.",
-    )
+    ).at(folder)
 
 
 class ShortageError(NoSpaceError):

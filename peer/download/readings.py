@@ -9,8 +9,8 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import AsyncGenerator, Callable, Container, Coroutine, Hashable, Sequence
-from contextlib import aclosing, suppress
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Container, Coroutine, Hashable, Sequence
+from contextlib import aclosing, asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final, NamedTuple
@@ -43,6 +43,7 @@ READINGS_MAX: Final = 16  # Open readings. More stay open only while they are in
 VERSIONS_MAX: Final = 1024  # Versions with chunks in the cache.
 SHARES_MAX: Final = 16  # Shares that are remembered for one manifest. The oldest is dropped first.
 IDLE_SECONDS: Final = 30.0  # After this time without a call, a reading closes its connections.
+REPEATED_WAIT_SECONDS: Final = 5.0  # For a read while nothing has arrived since another one timed out.
 UNUSED_SECONDS: Final = 86_400.0  # After this time without a call, a version leaves the cache.
 TIDY_SECONDS: Final = 5.0  # The interval between calls of `tidy`.
 
@@ -82,6 +83,7 @@ class Readings:
         self._open: dict[SwarmKey, Reading] = {}
         self._cached: dict[SwarmKey, _CachedVersion] = {}  # Every key of `_open` is also in here.
         self._reader_count = 0
+        self._given_up_at: dict[SwarmKey, float] = {}  # When a read last timed out, until bytes arrive.
         self._shared_tasks: dict[Hashable, asyncio.Task[None]] = {}  # The shared work of `_once`.
         self._closing = TaskSet()
         self._error: TrimaranError | None = None  # Set by `stop`. Every later read raises it.
@@ -96,7 +98,8 @@ class Readings:
         file_hashes = {file_hash for cached in self._cached.values() for file_hash in cached.file_hashes}
         return manifest_ids, file_hashes
 
-    def _count(self, size_bytes: int) -> None:
+    def _count(self, key: SwarmKey, size_bytes: int) -> None:
+        self._given_up_at.pop(key, None)
         self.received_bytes += size_bytes
         self._rate.add(size_bytes, time.monotonic())
 
@@ -118,8 +121,41 @@ class Readings:
                 code="busy",
                 hint="Try again when one of them has finished.",
             )
-        key, reading = (GroupKey(entry.group, entry.group_id), entry.manifest_id), None
         self._reader_count += 1
+        try:
+            async with self.opened(entry, answered) as reading:
+                key = reading.swarm.key
+                if (number := reading.manifest.number_of(entry.path)) is None:
+                    raise errors.no_such_file(entry)
+                if (file := reading.manifest.files[number]).size_bytes != entry.size_bytes:
+                    raise ManifestError("its size differs from the group's listing")
+                withdrawn = self._store.withdrawn_from(key[0], entry.file_id)
+                if withdrawn.is_enforced and await asyncio.to_thread(
+                    withdrawn.blocks, file.file_hash, file.size_bytes
+                ):
+                    raise errors.BlockedFileError(entry, entry.path)
+                name, end = self._name_of(key, entry) or reading.name, min(end, file.size_bytes)
+                if upcoming is None:
+                    ahead = reading.read_ahead.note_read(FilePart(number, min(start, end), end))
+                else:
+                    ahead = _parts_of(reading.manifest, upcoming)
+                if ahead and (unlisted := await reading.prefetch(ahead, withdrawn)):
+                    reading.check()
+                    self._prefetch_with_lists(key, reading, name, unlisted, withdrawn)
+                if start < end:
+                    chunks = await self._chunks(key, reading, number, name)
+                    async with aclosing(
+                        reading.read(number, chunks, start, end, reads_whole_range=reads_whole_range)
+                    ) as blocks:
+                        async for block in blocks:
+                            yield block
+        finally:
+            self._reader_count -= 1
+
+    @asynccontextmanager
+    async def opened(self, entry: Entry, answered: Responders) -> AsyncIterator[Reading]:
+        """Yield the reading of an entry's version, even if its share was renamed. Raises `TrimaranError` and `OSError`."""
+        key, reading = (GroupKey(entry.group, entry.group_id), entry.manifest_id), None
         try:
             is_named = self._name_of(key, entry) is not None
             # This is a loop because the reading may be closed again before this task resumes.
@@ -128,39 +164,24 @@ class Readings:
                 is_named = True
             reading = self._open[key]
             reading.call_count += 1
-            self._check_access(key[0])
-            if (number := reading.manifest.number_of(entry.path)) is None:
-                raise errors.no_such_file(entry)
-            file, withdrawn = (
-                reading.manifest.files[number],
-                self._store.withdrawn_from(key[0], entry.file_id),
-            )
-            if withdrawn.is_enforced and await asyncio.to_thread(
-                withdrawn.blocks, file.file_hash, file.size_bytes
-            ):
-                raise errors.BlockedFileError(entry, entry.path)
-            name, end = self._name_of(key, entry) or reading.name, min(end, file.size_bytes)
-            if upcoming is None:
-                ahead = reading.read_ahead.note_read(FilePart(number, min(start, end), end))
-            else:
-                ahead = _parts_of(reading.manifest, upcoming)
-            if ahead and (unlisted := await reading.prefetch(ahead, withdrawn)):
-                reading.check()
-                self._prefetch_with_lists(key, reading, name, unlisted, withdrawn)
-            if start < end:
-                chunks = await self._chunks(key, reading, number, name)
-                async with aclosing(
-                    reading.read(number, chunks, start, end, reads_whole_range=reads_whole_range)
-                ) as blocks:
-                    async for block in blocks:
-                        yield block
+            self.check_access(key[0])
+            yield reading
         except (ManifestError, ChunkListError) as error:
             raise errors.bad_manifest(entry, error) from error
+        except UnfinishedError:
+            self._given_up_at[key] = time.monotonic()
+            evict_oldest(self._given_up_at, VERSIONS_MAX)
+            raise
         finally:
-            self._reader_count -= 1
             if reading is not None:
                 reading.call_count -= 1
                 reading.used_at = time.monotonic()
+
+    def _patience_seconds(self, key: SwarmKey) -> float:
+        """Return how long a read waits for a version. A program that walks a mount must not wait in full for each file."""
+        seconds = self._agent.timings.give_up_seconds
+        has_given_up = key in self._given_up_at and time.monotonic() - self._given_up_at[key] < IDLE_SECONDS
+        return min(seconds, REPEATED_WAIT_SECONDS) if has_given_up else seconds
 
     def _prefetch_with_lists(
         self, key: SwarmKey, reading: Reading, name: str, parts: list[FilePart], withdrawn: WithdrawnContent
@@ -215,20 +236,20 @@ class Readings:
         """Open the reading of a version, or add a share to it. Shares with the same manifest use one reading."""
         (group, manifest_id), share_id = key, entry.file_id
         if (name := self._name_of(key, entry)) is None:
-            await self._ensure_token(group.name)
-            self._check_access(group)
+            await self.ensure_token(group.name)
+            self.check_access(group)
             share_id, name = await self._find_share(key, entry)
         request = FetchRequest(
             group,
             name,
             manifest_id,
-            lambda *_: self._check_access(group),
-            self._agent.timings.give_up_seconds,
+            lambda *_: self.check_access(group),
+            self._patience_seconds(key),
             answered=answered,
         )
         manifest = await self._fetcher.manifest(request)
         await self._offers.withdrawn_content(group, share_id)
-        self._check_access(group)
+        self.check_access(group)
         cached = self._cached.setdefault(key, _CachedVersion())
         cached.names[share_id] = name
         evict_oldest(cached.names, SHARES_MAX)
@@ -240,12 +261,12 @@ class Readings:
                 self._store,
                 self._drivers,
                 self._fetcher.gone,
-                self._agent.timings,
+                partial(self._patience_seconds, key),
                 swarm,
                 manifest,
                 request.answered,
                 lambda: self._reader_count,
-                self._count,
+                partial(self._count, key),
             )
         self._agent.views.track(group, share_id)
         # The version may have been withdrawn while its manifest was being fetched.
@@ -253,7 +274,7 @@ class Readings:
         if key not in self._open:
             raise errors.version_gone(group.name, name)
 
-    async def _ensure_token(self, group: str) -> None:
+    async def ensure_token(self, group: str) -> None:
         """Get a token for the group. During an outage, an expired token is enough to read local content."""
         agent = self._agent
         is_known = agent.credentials.group_id(group) is not None
@@ -306,7 +327,7 @@ class Readings:
             if chunks is not None:
                 return chunks
             if not is_fetched:
-                request = self._request_for(key, reading, name, self._agent.timings.give_up_seconds)
+                request = self._request_for(key, reading, name, self._patience_seconds(key))
                 fetch = partial(self._fetcher.chunk_lists, request, reading.manifest, [number])
                 async with failing_if_gone(partial(reading.require_content, entry), lambda: True):
                     await self._once((key, number), fetch)
@@ -314,7 +335,7 @@ class Readings:
 
     # --- access ---------------------------------------------------------------------------------
 
-    def _check_access(self, group: GroupKey) -> None:
+    def check_access(self, group: GroupKey) -> None:
         """Raise `TrimaranError` if reads have stopped, access is lost, or another group now has this name."""
         if self._error is not None:
             raise self._error.with_traceback(None)
@@ -329,7 +350,7 @@ class Readings:
         """End the readings in groups to which the user has lost access."""
         for key in list(self._cached):
             try:
-                self._check_access(key[0])
+                self.check_access(key[0])
             except TrimaranError as error:
                 self._end(key, error)
 

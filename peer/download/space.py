@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 import sys
 import threading
@@ -10,7 +11,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from peer.download import errors
 from peer.home.records import GroupKey
@@ -27,7 +28,25 @@ from trimaran.hints import command_line
 
 # Automatic downloads leave this much of each disk free, or a twentieth of a smaller disk.
 FREE_BYTES: Final = 5 << 30
+# A download that would leave less than it takes must leave this much, or a fifth of a smaller disk, or else ask.
+SPARE_BYTES_MAX: Final = 20 << 30
+NO_SPACE: Final = "there is not enough disk space on this device"
 _NEGLIGIBLE_LISTS_BYTES: Final = 64 << 10
+
+
+class Room(NamedTuple):
+    """The space of a disk, as automatic downloads see it."""
+
+    free_bytes: int
+    unasked_bytes: int  # What a download may take without a question.
+    consented_bytes: (
+        int  # What it may take with the user's consent, at best. That includes evicting the history.
+    )
+    negligible_bytes: int  # What is not worth a question.
+
+
+def existing_ancestor(path: Path) -> Path:
+    return next(filter(os.path.isdir, (path, *path.parents)), path)
 
 
 def free_disk_bytes(disk: tuple[int, int, int], *, keeps_reserve: bool) -> int:
@@ -96,10 +115,18 @@ class DiskSpace:
         if lacking_bytes := self._history.make_room(trash, lacking_bytes, frees_home=frees_home):
             if not is_automatic:
                 raise errors.no_space(folder, f"{format_size(needed_bytes)} ({format_size(disk.free)} free)")
-            remedy = f"free some, for example with `{command_line('trash empty')}`"
-            raise errors.ShortageError(
-                f"there is not enough disk space on this device; {remedy}", "no-space", lacking_bytes
-            )
+            raise errors.ShortageError(NO_SPACE, "no-space", lacking_bytes)
+
+    def room(self, folder: Path) -> Room:
+        """Return how much automatic downloads may add to a folder, which need not exist yet."""
+        folder = existing_ancestor(folder)
+        disk = shutil.disk_usage(folder)
+        usable_bytes = free_disk_bytes(disk, keeps_reserve=True)
+        spare_bytes = min(disk.free // 2, disk.total // 5, SPARE_BYTES_MAX)
+        is_beside_home = folder.stat().st_dev == self._store.home.folder.stat().st_dev
+        evictable_bytes = self._history.used_bytes if is_beside_home else 0
+        unasked_bytes = min(usable_bytes, disk.free - spare_bytes) if disk.total else usable_bytes
+        return Room(disk.free, unasked_bytes, usable_bytes + evictable_bytes, disk.total // 100)
 
     def require_quota(self, group: GroupKey, folder: Path, quota_bytes: int, added_bytes: int) -> None:
         """Check that a group's working copies in a folder, their trash and `added_bytes` fit into a quota."""

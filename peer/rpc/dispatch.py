@@ -17,6 +17,7 @@ from typing import Any, get_type_hints
 
 import msgspec
 
+from peer.rpc import space
 from peer.rpc.admin import (  # noqa: F401 - importing a module registers its handlers
     access_keys,
     accounts,
@@ -44,6 +45,7 @@ from peer.rpc.shares import (  # noqa: F401
     cached_versions,
     files,
     history,
+    mounts,
     references,
     restore,
     rollout,
@@ -61,7 +63,7 @@ from peer.rpc.shares import (  # noqa: F401
     withdrawals,
 )
 from peer.rpc.suggestions import add_suggestion
-from trimaran.errors import usage_error
+from trimaran.errors import NoSpaceError, usage_error
 from trimaran.rpc.method import RPC_METHODS
 
 SendEvent = Callable[[str, Any], None]  # Takes the name of a callback and its argument.
@@ -80,10 +82,16 @@ async def dispatch(
 ) -> Any:
     """Validate the arguments of an RPC method, run its handler, and return the result. Raises only `TrimaranError`."""
     try:
-        return await HANDLERS[name](host, **_arguments(name, data, send_event, send_data))
+        arguments = _arguments(name, data, send_event, send_data)
+        await mounts.reject_paths_in_mounts(
+            [value for value in arguments.values() if isinstance(value, Path)]
+        )
+        return await HANDLERS[name](host, **arguments)
     except Exception as error:
         shown = user_error(error, host.options.home_folder)
     await add_suggestion(host, name, data, shown)
+    if isinstance(shown, NoSpaceError) and shown.code == "no-space" and (engine := host.running_engine):
+        shown.details += await space.advice(engine, shown.full_path)
     if name not in _UNEXPLAINED:
         shown = await explain_error(host, shown)
     raise shown

@@ -181,6 +181,17 @@ class ReadCache:
                 self._evict_from_memory(segment)
         self._submit(self._delete, dropped)
 
+    @property
+    def disk_bytes(self) -> int:
+        return self._disk_bytes
+
+    def release_disk(self) -> None:
+        """Empty the disk tier. Blocks."""
+        with self._lock:
+            for segment in (evicted := list(self._on_disk)):
+                self._evict_from_disk(segment)
+        self._delete(evicted)
+
     def release_memory(self) -> None:
         with self._lock:
             for segment in list(self._in_memory):

@@ -71,6 +71,7 @@ _CONTENT_PER_INDEX_BYTE: Final = 1000  # A file's chunk list and its reverse ind
 _USED_SETTING: Final = "history bytes"
 _EXTRA_SETTING: Final = "history bytes beyond the budget"
 _OVER_BUDGET: Final = "the history exceeds `history_size`"
+_ON_REQUEST: Final = "the user has released their space"
 _FOR_DOWNLOAD: Final = "a download needs their space"
 
 
@@ -380,6 +381,22 @@ class History:
                 self._sweep(set(rows) - selection.rows, (), _FOR_DOWNLOAD)
         spared = self._evict_whole([row for row in whole if row not in selection.rows], _FOR_DOWNLOAD)
         return max(0, excess_bytes + total_used_bytes(spared))
+
+    def dispensable_rows(self) -> list[TrashRow]:
+        """Return the entries of the store and the trash that `make_room` could evict, and that would not be taken again."""
+        whole = self._trash.evictable_rows(self._trash.rows())
+        with self._lock:
+            rows = [*whole, *self._index.chunked_trash()]
+            staying = self._select(rows, (), Limits(disk_bytes=-1)).rows
+        current = self._index.contents_with(FileStatus.UNCHANGED, (row.content for row in rows))
+        return [row for row in rows if row not in staying and (row.is_spare or row.content not in current)]
+
+    def release(self, rows: Collection[TrashRow]) -> None:
+        """Evict those of the entries that are still among the `dispensable_rows`."""
+        with self._lock:
+            rows = set(rows).intersection(self.dispensable_rows())
+            self._sweep(rows, (), _ON_REQUEST)
+        self._evict_whole([row for row in rows if not row.is_chunked], _ON_REQUEST)
 
     def _evict_whole(self, rows: Sequence[TrashRow], reason: str) -> list[TrashRow]:
         """Delete files from the trash, and return those that stay."""

@@ -105,6 +105,7 @@ class SyncEngine:
         receiver = Receiver(
             store,
             downloads,
+            space,
             copies,
             scanner,
             Merger(store, trash, copies),
@@ -182,7 +183,7 @@ class SyncEngine:
         reporter = Reporter(agent.client, store.database, agent.peer_id, agent.records_owner, agent.timings)
         self.transfers = TransferReports(agent, offers, swarms, downloads, copies, self.reconciler)
         self.reports = FolderReports(
-            agent, store, copies, watches, hooks, self.reconciler, reporter, scan_threads
+            agent, store, space, copies, watches, hooks, self.reconciler, reporter, scan_threads
         )
         self.rollout = Rollout(agent, copies, hooks, top_level, self.reports, reporter, tasks)
         self.reconciler.on_planned = self.rollout.mark_dirty

@@ -18,8 +18,8 @@ from typing import Any, Final
 
 import msgspec
 
-from peer.extras import install_command
 from trimaran.errors import UnfinishedError, UsageError
+from trimaran.extras import install_command
 from trimaran.system.child_processes import child_options
 
 SCRIPT: Final = Path(__file__).with_name("session.py")

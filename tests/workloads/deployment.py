@@ -180,7 +180,7 @@ class Deployment:
         self._node_options = ["--node-id", "n1", "--http", self._http, "--raft", raft]
         passphrase = {"TRIMARAN_SNAPSHOT_PASSPHRASE": "a long passphrase"}
         self._operator = Person(folder / "operator", variables=passphrase)
-        self.owner = self._new_device("ana")
+        self.owner = self.new_device("ana")
 
     def start(self) -> None:
         self._operator.answer("tracker", "init", *self._node_options, "--data-dir", str(self._data))
@@ -208,7 +208,7 @@ class Deployment:
             if self._tracker is not None:
                 self._tracker.kill()
 
-    def _new_device(self, name: str) -> Device:
+    def new_device(self, name: str) -> Device:
         self._devices.append(Device(self._folder / name))
         return self._devices[-1]
 
@@ -218,13 +218,13 @@ class Deployment:
 
     def add_member(self, user: str) -> Device:
         """Return the running device of a new member."""
-        device = self._new_device(user)
+        device = self.new_device(user)
         device.cli.answer("join", self.owner.cli.answer("invite", "create", GROUP)["link"], "--name", user)
         return device
 
     def add_owner_device(self, name: str) -> Device:
         """Return another running device of the owner."""
-        device = self._new_device(name)
+        device = self.new_device(name)
         device.cli.answer("join", self.owner.cli.answer("invite", "create", "--device")["link"])
         return device
 
@@ -237,7 +237,7 @@ class Deployment:
 
     def add_server(self, name: str) -> Device:
         """Return a device without a daemon, whose environment has an access key."""
-        device = self._new_device(name)
+        device = self.new_device(name)
         device.cli.variables["TRIMARAN_KEY"] = self.owner.cli.answer("key", "create", GROUP, "--name", name)[
             "key"
         ]

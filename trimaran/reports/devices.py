@@ -251,3 +251,15 @@ class JoinResult(FrozenStruct):
     # The home that later calls must use, if the group's name refers to another cluster.
     home: str | None = None
     tracker: NewTracker | None = None
+
+
+class SpaceUse(FrozenStruct):
+    """The disk space that one directory takes, without the other listed ones inside it."""
+
+    kind: Literal["folder", "replica", "history", "trash", "unfinished", "cache", "read-cache", "home"]
+    path: str  # "trash" and "unfinished" have many directories, so theirs is `disk`.
+    size_bytes: int
+    disk: str  # The mount point of its disk.
+    disk_bytes: int
+    free_bytes: int
+    released_bytes: int = 0  # What `free` has just deleted.

@@ -20,7 +20,7 @@ from .transfers import (
 )
 
 SyncMode = Literal["two-way", "receive-only", "mirror", "send-only"]
-Answer = Literal["delete", "revert", "restore", "ignore", "share", "free"]
+Answer = Literal["delete", "revert", "restore", "ignore", "share", "free", "keep"]
 
 
 class FolderKind:
@@ -166,10 +166,10 @@ class SkippedShare(FrozenStruct):
 
 
 class Question(FrozenStruct):
-    """Local changes that are not published until `sync.answer` decides about them. Other changes keep syncing."""
+    """Changes that are not published, or not downloaded, until `sync.answer` decides. Other changes keep syncing."""
 
     id: str  # Changes whenever the paths do.
-    kind: str  # "mass-deletion", "old-files", "secrets", "git-tree", "git-ignored" or "earlier-changes".
+    kind: str  # "mass-deletion", "old-files", "secrets", "git-tree", "git-ignored", "earlier-changes" or "no-space".
     message: str
     paths: list[
         str
@@ -181,6 +181,7 @@ class Question(FrozenStruct):
     published_count: int = 0
     deleted_paths: list[str] = []  # For "earlier-changes", those of `paths` that were deleted.
     reasons: dict[str, str] = {}  # Why each of the `paths` may be private, for "secrets" and "git-ignored".
+    sizes: dict[str, int] = {}  # For "no-space", the bytes at each of the `paths`, the largest 100.
 
 
 class Deletion(FrozenStruct):
@@ -237,6 +238,7 @@ class SyncFolder(FolderOptions, FolderKind):
     moved_to: str = ""
     # The space that the history of all folders may take on this device. Set only by `sync.add`.
     history_budget_bytes: int = 0
+    advice: str = ""  # What would free the most space, if the folder lacks some. Set only by `sync.list`.
 
     @property
     def target(self) -> str:
@@ -347,3 +349,4 @@ class SyncOffer(FrozenStruct):
     name: str
     size_bytes: int
     path: str  # The directory in which it would be synced.
+    room_bytes: int = 0  # What sync may download to that disk without a question.

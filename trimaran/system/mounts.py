@@ -8,9 +8,12 @@ import sys
 from contextlib import suppress
 from functools import lru_cache
 from pathlib import Path, PurePosixPath
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from trimaran.system.file_systems import file_system_id
+from trimaran.system.paths import real_path
+
+OWN_SOURCE: Final = "trimaran"  # What the table shows as the source of the file systems of `trimaran mount`.
 
 
 class _Mount(NamedTuple):
@@ -43,12 +46,23 @@ def storage_id(path: str) -> str:
     return f"{disk}:{PurePosixPath(mount.root, os.path.relpath(path, mount.point))}"
 
 
+def own_mount_point(path: Path) -> str | None:
+    """Return the directory of the `trimaran mount` into which a path leads, if any. The path need not exist."""
+    if f" {OWN_SOURCE} ".encode() not in _table():
+        return None
+    mount, _ = _mount_of(real_path(path))
+    return mount.point if mount is not None and mount.source == OWN_SOURCE else None
+
+
+def _table() -> bytes:
+    with suppress(FileNotFoundError):
+        return Path("/proc/self/mountinfo").read_bytes() if sys.platform == "linux" else b""
+    return b""
+
+
 def _mount_of(path: str) -> tuple[_Mount | None, list[_Mount]]:
     """Return the mount to which a path leads, and those that are mounted directly on it."""
-    table = b""
-    with suppress(FileNotFoundError):
-        table = Path("/proc/self/mountinfo").read_bytes() if sys.platform == "linux" else b""
-    children, mount = _children_by_id(table), None
+    children, mount = _children_by_id(_table()), None
     while True:
         inner = children.get(mount.id if mount else "", [])
         # A mount hides the earlier ones below its mount point.

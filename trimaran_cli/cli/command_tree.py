@@ -52,11 +52,13 @@ COMMANDS: dict[str, dict[str, str]] = {
         "diff files.history:diff": "List the files that differ between two versions.",
         "tag files.tag:tag": "Name a version and keep it, or list the tags of a share.",
         "mv files.history:mv": "Rename a share within its group.",
+        "mount files.mount:mount": "Show a group or a share as a read-only directory, and fetch only what is read.",
         "unshare files.share:unshare": "Stop serving a share from this device. The current files stay.",
         "rm files.history:rm": "Delete a share, one version of it, or one path in it.",
         "restore files.history:restore": "Bring back an earlier version or a deleted share.",
         "trash files.trash:app": "List, restore and delete the files that updates have replaced on this device.",
         "cache files.cache:app": "Download, list and remove the versions that servers load from the cache.",
+        "space files.space:space": "Show what takes up this device's disks, and release what is safe.",
     },
     "Transfers": {
         "transfer files.transfer:app": "List, pause, resume and cancel transfers.",

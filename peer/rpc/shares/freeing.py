@@ -19,10 +19,20 @@ from peer.session.engine import Engine
 from peer.sharing.copy_check import Content, DiscardedContent
 from peer.storage.plan import Selector
 from peer.storage.rows import ContentScope, is_file
+from peer.sync.planning.situation import Update
+from peer.sync.state import transitions
 from peer.sync.state.live_copy import LiveCopy
+from peer.sync.status.space_question import WaitingPaths
 from trimaran.errors import ConflictError, TrimaranError, usage_error
-from trimaran.reports import OnProgress
+from trimaran.reports import Answer, OnProgress
 from trimaran.values import exact_pattern
+
+
+def require_selectable(folder: FolderConfig) -> None:
+    if not folder.receives or folder.check:
+        raise usage_error(
+            "A folder that is send-only or has a check needs all of its files. Nothing was changed."
+        )
 
 
 @asynccontextmanager
@@ -34,19 +44,13 @@ async def changing_selection(
     The block runs when other devices have confirmed the files in `remove`, and before anything is changed. The working
     copies that have such files are suspended meanwhile. Raises `TrimaranError` and `OSError`.
     """
-    if not folder.receives or folder.check:
-        raise usage_error(
-            "A folder that is send-only or has a check needs all of its files. Nothing was changed."
-        )
+    require_selectable(folder)
     deselected, superseded = tuple(map(exact_pattern, remove)), set(map(exact_pattern, (*add, *remove)))
     others = tuple(pattern for pattern in folder.exclude if pattern not in superseded)
     changed = replace(folder, exclude=others + deselected)
     await engine.sync.folders.check(changed)
     selector = Selector(Selection(deselected, has_name=folder.is_group_folder))
-    paths = [f"{base_name(folder.path)}/{path}" for path in remove] if folder.is_single_share else remove
-    tops: defaultdict[str, list[str]] = defaultdict(list)
-    for path in paths:
-        tops[path.partition("/")[0]].append(path)
+    tops = _by_top(folder, remove)
     confirmed: dict[LiveCopy, set[bytes]] = {
         live: set() for live in engine.sync.copies.in_folder(folder) if live.copy.top in tops
     }
@@ -70,6 +74,42 @@ async def changing_selection(
             if await asyncio.to_thread(any, engine.store.index.rows_at(live.copy, tops[live.copy.top])):
                 await _delete_files(engine, live, changed, selector, file_hashes)
     await asyncio.to_thread(engine.history.collect)
+
+
+async def download_anyway(engine: Engine, folder: FolderConfig, paths: Sequence[str]) -> None:
+    """Let the next update take these paths of a folder, even if that leaves little free space. "" is the whole folder."""
+    by_top = _by_top(folder, paths)
+    for live in engine.sync.copies.in_folder(folder):
+        if kept := [live.copy.top] if "" in paths else by_top.get(live.copy.top):
+            async with engine.sync.copies.suspended(live):
+                live.apply(transitions.keep_paths, kept)
+                live.failures.pop(Update, None)
+                if live.is_saved:
+                    await engine.sync.copies.save(live)
+
+
+async def answer_about_space(
+    engine: Engine, folder: FolderConfig, waiting: WaitingPaths, answer: Answer, on_progress: OnProgress
+) -> FolderConfig:
+    """Deselect the paths that wait for space, or download them. Return the folder's new settings."""
+    paths = [
+        path if folder.is_group_folder else path_in_share(path)
+        for sizes in waiting.values()
+        for path in sizes
+    ]
+    if answer == "keep":
+        await download_anyway(engine, folder, paths)
+        return folder
+    async with changing_selection(engine, folder, (), paths, on_progress) as changed:
+        return changed
+
+
+def _by_top(folder: FolderConfig, paths: Sequence[str]) -> dict[str, list[str]]:
+    """Convert paths that are relative to a folder into those of its working copies, by each one's `top`."""
+    tops: defaultdict[str, list[str]] = defaultdict(list)
+    for path in (f"{base_name(folder.path)}/{path}" for path in paths) if folder.is_single_share else paths:
+        tops[path.partition("/")[0]].append(path)
+    return dict(tops)
 
 
 async def _files_to_confirm(

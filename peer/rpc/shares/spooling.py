@@ -72,7 +72,7 @@ async def spool_upload(
                 f"There is not enough space for {name} in {folder}. Nothing was copied.",
                 code="no-space",
                 hint=f"Share it without a copy, in a terminal: {command_line('share', 'FILE', group=group)}",
-            )
+            ).at(folder)
         spool = await asyncio.to_thread(Spool, folder, mode)
         try:
             async for data in content:

@@ -84,6 +84,6 @@ async def find_file(host: Host, shared: str) -> r.Entry:
 async def resolve_symlink(host: Host, entry: r.Entry) -> r.Entry:
     """Resolve a symbolic link to its target file, within the version that `entry` came from."""
     version = await browse.resolve_version(host, entry.shared)
-    if (version.group_id, version.manifest.id) != (entry.group_id, entry.manifest_id):
+    if (version.top.group_id, version.manifest.id) != (entry.group_id, entry.manifest_id):
         raise NotFoundError(f"This version of {share_label(entry)} no longer exists.", code="not-found")
     return await version.find_file()

@@ -76,6 +76,12 @@ async def sync_target(host: Host, group: str, name: str) -> str:
     return own_paths[-1] if own_paths else (await default_path(host, group, name)).as_posix()
 
 
+async def sync_room(host: Host, group: str, name: str) -> int:
+    """Return how much sync may download to the disk of `sync_target` without a question."""
+    path = Path(await sync_target(host, group, name))
+    return max(0, (await asyncio.to_thread((await host.engine()).space.room, path)).unasked_bytes)
+
+
 def _real_default_path(home: Path, group: str, name: str) -> str:
     return real_path((default_parent(home) / storable_name(group) / storable_name(name)).expanduser())
 
@@ -89,7 +95,13 @@ async def list_offers(host: Host, group: str) -> list[SyncOffer]:
         path = await sync_target(host, group, share.name)
         if await _needs_no_question(host, group, share.name, path):
             offers.append(
-                SyncOffer(share_id=share.share_id, name=share.name, size_bytes=share.size_bytes, path=path)
+                SyncOffer(
+                    share_id=share.share_id,
+                    name=share.name,
+                    size_bytes=share.size_bytes,
+                    path=path,
+                    room_bytes=await sync_room(host, group, share.name),
+                )
             )
     return offers
 

@@ -26,14 +26,15 @@ from trimaran.daemon.lifecycle import PUBLISH_SECONDS_MAX
 from trimaran.errors import (
     ConflictError,
     Exit,
+    NoSpaceError,
     NotFoundError,
     TrimaranError,
     UnavailableError,
     UnfinishedError,
 )
-from trimaran.formatting import format_names, format_user
+from trimaran.formatting import format_names, format_size, format_user
 from trimaran.hints import command_line
-from trimaran.reports import Device, SyncFolder, SyncState
+from trimaran.reports import Device, Question, SyncFolder, SyncState
 from trimaran.rpc.sync import Sync
 
 POLL_SECONDS: Final = 0.1
@@ -167,8 +168,10 @@ def _require_up_to_date(report: SyncFolder) -> None:
         raise _unfinished(report, "Gave up", report.reason_code or state.value)
     details = _details(report)
     if state is SyncState.NEEDS_ANSWER:
+        if (question := report.questions[0]).kind == "no-space":
+            raise no_space_error(report, question)
         raise ConflictError(
-            f"{target} needs an answer. {report.questions[0].message}",
+            f"{target} needs an answer. {question.message}",
             code="needs-answer",
             details=details,
             hint=f"To see the answers: {command_line('sync list')}",
@@ -182,13 +185,23 @@ def _require_up_to_date(report: SyncFolder) -> None:
         )
     if state is not SyncState.UP_TO_DATE or details:
         code = report.reason_code or "partial"
-        raise TrimaranError(
+        error = TrimaranError(
             f"{target} cannot be synced completely: {(report.reason or 'some paths are left out').rstrip('.')}.",
             exit_code=_EXIT_CODES.get(code, Exit.CONFLICT),
             code=code,
             details=details,
             hint=f"For details: {command_line('sync list')}",
         )
+        raise error.at(report.folder) if isinstance(error, NoSpaceError) else error
+
+
+def no_space_error(report: SyncFolder, question: Question) -> TrimaranError:
+    return NoSpaceError(
+        f"{report.target} needs an answer. {question.message}",
+        code="no-space",
+        details=tuple(f"{path} ({format_size(question.sizes[path])})" for path in question.paths[:NAMED_MAX]),
+        hint=f"To see the answers: {command_line('sync list')}",
+    ).at(report.folder)
 
 
 def _unfinished(report: SyncFolder, outcome: str, code: str) -> TrimaranError:
@@ -220,7 +233,7 @@ def _details(report: SyncFolder) -> tuple[str, ...]:
 
 def _unpublished(report: SyncFolder) -> list[str]:
     """Return some of the paths whose changes a folder should publish, and has not."""
-    held = [path for question in report.questions for path in question.paths]
+    held = [path for question in report.questions if not question.sizes for path in question.paths]
     return sorted({*report.unpublished, *held}) if report.publishes else []
 
 

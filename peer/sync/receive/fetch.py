@@ -3,21 +3,18 @@
 from __future__ import annotations
 
 import asyncio
-from collections import Counter
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from itertools import chain
 
 from peer.download.download import Download
-from peer.download.errors import ShortageError
 from peer.home.records import GroupKey, PathIssue
 from peer.manifest import Manifest
 from peer.paths import path_in_share
 from peer.sharing.gone import GONE, ContentGoneError
 from peer.sharing.offers import Offers
 from peer.storage.plan import Policy
-from peer.storage.rows import ContentScope, disk_bytes
-from peer.storage.staging import allocated_bytes
+from peer.storage.rows import ContentScope
 from peer.storage.store import Store
 from peer.sync.receive.job import UpdateJob, Work, unplaced_content
 from peer.sync.state import transitions
@@ -84,27 +81,6 @@ class FileFetcher:
         job.live.has_open_staging = True
         download.retained = unplaced_content(work)
         return await download.fetch_files(work.needed, place)
-
-
-def files_to_leave_out(job: UpdateJob, work: Work, error: ShortageError) -> dict[str, PathIssue]:
-    """Choose the fewest files without which a plan fits, or raise `error` if that does not help. Blocks."""
-    staging, lacking_bytes = job.copy.staging_path, error.lacking_bytes
-    # A file whose download has begun has its space already, and should not lose its progress.
-    needs = Counter(
-        {
-            path: disk_bytes(item.size_bytes) - allocated_bytes(staging, item.content)
-            for path, item in work.plan.new_files.items()
-        }
-    )
-    paths = []
-    for path, needed_bytes in needs.most_common():
-        if lacking_bytes > 0:
-            paths.append(path)
-            lacking_bytes -= needed_bytes
-    is_nothing_left = len(paths) == len(needs) and (job.copy.base is None or job.version.kind == "file")
-    if not paths or is_nothing_left or work.checked_by is not None:
-        raise error
-    return dict.fromkeys(paths, PathIssue(error.code, error.message))
 
 
 def gone_files(job: UpdateJob, work: Work, error: ContentGoneError) -> dict[str, PathIssue]:

@@ -16,9 +16,10 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from cluster.api import types as t
-from peer.home.records import FolderConfig, PathIssue, WorkingCopy
+from peer.download.space import DiskSpace
+from peer.home.records import FolderConfig, PathIssue
 from peer.home.state_db import StateDatabase
-from peer.paths import base_name, conflict_original_path, covering_path, is_housekeeping, is_utf8
+from peer.paths import base_name, conflict_original_path, is_housekeeping, is_utf8
 from peer.storage.plan import Selector
 from peer.storage.store import Store
 from peer.storage.threads import Author, FileThreads
@@ -35,6 +36,7 @@ from peer.sync.status.deletions import deletion_notices
 from peer.sync.status.places import PlaceProblem, place_problem
 from peer.sync.status.questions import QUESTIONS, open_questions
 from peer.sync.status.reporter import Reporter
+from peer.sync.status.space_question import space_question, waiting_for_space
 from peer.sync.status.transfers import known_state
 from peer.tracker.agent import TrackerAgent
 from trimaran.hints import command_line
@@ -74,6 +76,7 @@ class FolderShare(NamedTuple):
 class FolderReports:
     _agent: TrackerAgent
     _store: Store
+    _space: DiskSpace
     _copies: WorkingCopies
     _watches: Watches
     _hooks: Hooks
@@ -179,8 +182,7 @@ class FolderReports:
             # A group folder is up to date without the shares that the user has left out, but a single share is
             # not.
             if folder.is_single_share or not is_intentional:
-                is_behind = live is not None and head is not None and _is_behind(live.copy, head)
-                states.add(_effect_on_folder(status, report, is_behind=is_behind))
+                states.add(_effect_on_folder(status, report))
             if head is None and is_intentional:
                 continue
             entry = SkippedShare(
@@ -195,6 +197,8 @@ class FolderReports:
             elif status.code not in _LISTED_ELSEWHERE and not is_pending:
                 report.skipped.append(entry)
         report.questions.extend(await open_questions(self._copies.held_paths(folder), folder))
+        if waiting := waiting_for_space(self._copies, folder):
+            report.questions.append(await asyncio.to_thread(space_question, waiting, folder, self._space))
         worst = next((state for state in _WORST_FIRST if state in states), SyncState.UP_TO_DATE)
         if folder.is_paused:
             worst = SyncState.PAUSED
@@ -292,7 +296,7 @@ class FolderReports:
             if "/" in path and os.path.lexists(copy.parent / path):
                 yield _conflict_copy(copy.parent / path, conflict_original_path(path) or path)
         for path, issue in (*copy.issues.items(), *live.local.disk.issues.items()):
-            if issue.code not in QUESTIONS and not folder.skips_on_purpose(issue):
+            if issue.code not in (*QUESTIONS, "no-space") and not folder.skips_on_purpose(issue):
                 yield _skipped_path(copy.parent / path, issue)
         # A mirror treats some working copies as receive-only, so their local changes are not reverted.
         is_spared = folder.undoes_local_changes and not self._is_mirrored(live)
@@ -300,19 +304,10 @@ class FolderReports:
             yield Conflict(path=copy.path, reason=NOT_MIRRORED, code="local-changes")
 
 
-def _is_behind(copy: WorkingCopy, head: t.FileView) -> bool:
-    """Whether a working copy may differ from the head at other paths than those that it has skipped."""
-    if not has_version(copy, head) or copy.outstanding is None:
-        return True
-    return not all(covering_path(path, copy.issues) for path in copy.outstanding)
-
-
-def _effect_on_folder(status: Status, report: SyncFolder, *, is_behind: bool) -> SyncState:
+def _effect_on_folder(status: Status, report: SyncFolder) -> SyncState:
     """Return the state that a share gives its folder. A folder is blocked only if nothing in it syncs."""
     path_codes = ("local-changes", *(conflict.code for conflict in report.conflicts))
-    # A full disk can stop a whole update, and not only the files that an earlier one has left out.
-    is_about_paths = status.code in path_codes and not (is_behind and status.code == "no-space")
-    if status.state is SyncState.BLOCKED and (report.is_group_folder or is_about_paths):
+    if status.state is SyncState.BLOCKED and (report.is_group_folder or status.code in path_codes):
         return SyncState.PARTIAL
     return status.state
 

@@ -6,8 +6,9 @@ import { callAction } from "/api.js";
 import { ErrorNote, Icon, SafeName, iconOf, useAction } from "/components.js";
 import { formatList, formatSize } from "/format.js";
 import { runJob, runSingleJob } from "/jobs.js";
+import { useQuery } from "/queries.js";
 import { canWrite } from "/roles.js";
-import { startSync } from "/selective_sync.js";
+import { showStartDialog, startSync } from "/selective_sync.js";
 import { sharePath } from "/sharing.js";
 
 const ITEMS_SHOWN = 3;
@@ -19,6 +20,8 @@ export function SyncOffer({ group, folders, defaultParent }) {
   const [answered, setAnswered] = useState([]);
   const [busy, error, run, clearError] = useAction();
   const open = folders.filter((file) => !answered.includes(file.file_id));
+  const first = open.length > 0 && { group: group.name, name: open[0].name };
+  const roomBytes = useQuery(first && "ui.sync_room", first, null, 0).data;
   if (!open.length) {
     return null;
   }
@@ -34,11 +37,17 @@ export function SyncOffer({ group, folders, defaultParent }) {
     hide(open);
   };
   const names = formatList(open.map((file) => file.name).sort());
-  const size = formatSize(open.reduce((sum, file) => sum + file.size_bytes, 0));
+  const sizeBytes = open.reduce((sum, file) => sum + file.size_bytes, 0);
+  const isTooLarge = sizeBytes > (roomBytes ?? Infinity);
   return html`<section class="note offer" aria-label="Folders to sync">
-    <span class="grow" role="status">Sync <strong><${SafeName}>${names}<//></strong> (${size}) with your ${defaultParent} folder?</span>
+    <span class="grow" role="status">Sync <strong><${SafeName}>${names}<//></strong> (${formatSize(sizeBytes)}) with your ${defaultParent} folder?
+      ${isTooLarge && ` This device has room for ${formatSize(roomBytes)}.`}</span>
     <span class="buttons"><button disabled=${busy} onClick=${() => run(decline)}>No thanks</button>
-      <button class="main" disabled=${busy} onClick=${() => run(accept)}><${Icon} name="sync"/>Sync to this device</button></span>
+      ${
+        isTooLarge
+          ? html`<button class="main" onClick=${() => showStartDialog(group, open[0])}><${Icon} name="sync"/>Choose a part…</button>`
+          : html`<button class="main" disabled=${busy} onClick=${() => run(accept)}><${Icon} name="sync"/>Sync to this device</button>`
+      }</span>
     ${error && html`<${ErrorNote} error=${error} onClose=${clearError}/>`}</section>`;
 }
 

@@ -34,12 +34,13 @@ export const deselectedPaths = (folder) =>
 const isWithin = (path, parent) => `${path}/`.startsWith(`${parent}/`);
 
 /** The tree of a group, whose shares are `files`, or of its share `name`. */
-function Tree({ group, name, files, deselected, onChange }) {
+function Tree({ group, name, files, deselected, onChange, roomBytes }) {
   const tree = { target: targetOf({ group, name }), deselected, onChange };
   const bytes = files.reduce((sum, file) => sum + (!name || file.name === name ? file.size_bytes : 0), 0);
   return html`<div class="tree" role="group" aria-label="Files to sync">
     <${Branch} tree=${tree} prefix="" shares=${!name && files} outside=${[]}/></div>
-    <p class="quiet">${name || group} has ${formatSize(bytes)} in all.</p>`;
+    <p class="quiet">${name || group} has ${formatSize(bytes)} in all.
+      ${roomBytes < bytes && ` This device has room for ${formatSize(roomBytes)}.`}</p>`;
 }
 
 /** The entries of one directory. `outside` has the siblings of the directory and of those above it. */
@@ -92,8 +93,10 @@ function TreeEntry({ tree, entry, path, outside }) {
     ${isOpen && html`<${Branch} tree=${tree} prefix=${`${path}/`} outside=${outside}/>`}</li>`;
 }
 
-export function SelectionDialog({ folder, files, onClose }) {
-  const [before] = useState(deselectedPaths(folder));
+/** `waiting` has the paths that wait for an answer about disk space. They start deselected, and are saved that way. */
+export function SelectionDialog({ folder, files, waiting, onClose }) {
+  const [saved] = useState(deselectedPaths(folder));
+  const [before] = useState([...saved, ...waiting]);
   const [deselected, setDeselected] = useState(before);
   const [busy, error, run] = useAction();
   const patterns = [...folder.include, ...folder.exclude.filter((pattern) => !EXACT_PATTERN.test(pattern))];
@@ -102,7 +105,7 @@ export function SelectionDialog({ folder, files, onClose }) {
       shared: targetOf(folder),
       path: folder.folder,
       add: before.filter((path) => !deselected.includes(path)),
-      remove: deselected.filter((path) => !before.includes(path)),
+      remove: deselected.filter((path) => !saved.includes(path)),
     });
     showToast(
       unpublished.length
@@ -189,6 +192,7 @@ function StartDialog({ group, name, files, onClose }) {
   const [isPicking, setPicking] = useState(false);
   const [busy, error, run] = useAction();
   const target = useQuery("ui.sync_target", { group: group.name, name }, null, 0).data;
+  const roomBytes = useQuery(!path && "ui.sync_room", { group: group.name, name }, null, 0).data;
   const start = async () => {
     if (await startSync(group, name, { path, publishes, deselected })) {
       onClose();
@@ -201,7 +205,11 @@ function StartDialog({ group, name, files, onClose }) {
   }
   return html`<${Dialog} title=${`Sync ${name || group.name}`} onClose=${onClose}>
     <p>The selected files, and new ones, are downloaded to <code>${path || target || "…"}</code></p>
-    ${files.length > 0 && html`<${Tree} group=${group.name} name=${name} files=${files} deselected=${deselected} onChange=${setDeselected}/>`}
+    ${
+      files.length > 0 &&
+      html`<${Tree} group=${group.name} name=${name} files=${files} deselected=${deselected} onChange=${setDeselected}
+      roomBytes=${path ? Infinity : (roomBytes ?? Infinity)}/>`
+    }
     ${
       mayPublish &&
       html`<label class="row"><input type="checkbox" checked=${publishes} onChange=${() => setPublishes(!publishes)}/>Sync my changes to the group</label>`

@@ -90,6 +90,12 @@ function shortPath(folder, absolutePath) {
   return (folder.name && inner) || path;
 }
 
+/** Return the largest paths that wait for disk space, relative to the folder. */
+const waitingPaths = (folder) =>
+  folder.questions.flatMap(({ sizes }) =>
+    Object.keys(sizes).map((path) => path.slice(folder.folder.length + 1)),
+  );
+
 const PATHS_MAX = 100; // A report lists at most this many paths of each kind.
 
 /** Format the devices that a folder waits for, such as "Ana's laptop (offline)". */
@@ -193,10 +199,11 @@ function SyncedFolder({ folder, members, mayWrite, filesOf, unshared, userHome }
         <p class="quiet">${path.startsWith(`${userHome}/`) ? `~${path.slice(userHome.length)}` : path}</p></div>
       <span role="status"><${SyncState} folders=${[folder]} unshared=${unshared}/></span></div>
     <${Items} folder=${folder} members=${members} mayWrite=${mayWrite}/>
+    ${folder.advice && html`<p class="quiet">${highlightCommands(folder.advice)}</p>`}
     <${Activity} folder=${folder}/>
     ${error && html`<${ErrorNote} error=${error} onClose=${clearError}/>`}
     <div class="row controls"><p class="quiet grow">${folder.tag && `It follows the tag ${folder.tag}. `}${SYNC_EFFECTS[folder.mode]}</p>${controls}</div>
-    ${isChoosing && html`<${SelectionDialog} folder=${folder} files=${filesOf(group)} onClose=${() => setChoosing(false)}/>`}</section>`;
+    ${isChoosing && html`<${SelectionDialog} folder=${folder} files=${filesOf(group)} waiting=${waitingPaths(folder)} onClose=${() => setChoosing(false)}/>`}</section>`;
 }
 
 /** What a folder is waiting for, and what it leaves out, as labelled rows. */
@@ -356,8 +363,10 @@ function Question({ folder, question }) {
   // The id changes with the paths, so a long list is not rendered again with every report.
   const [paths, notes] = useMemo(() => {
     const deleted = new Set(question.deleted_paths);
+    const noteOf = (path) =>
+      path in question.sizes ? formatSize(question.sizes[path]) : question.reasons[path];
     const entries = [
-      ...question.paths.map((path) => [path, deleted.has(path) ? "deleted" : question.reasons[path]]),
+      ...question.paths.map((path) => [path, deleted.has(path) ? "deleted" : noteOf(path)]),
       ...question.published_paths.map((path) => [path, "already shared"]),
     ].map(([path, note]) => [shortPath(folder, path), note]);
     return [entries.map(([path]) => path), new Map(entries)];

@@ -19,7 +19,7 @@ from cluster.node.config import parse_config
 from cluster.node.init import create_cluster
 from peer.cache.cluster_pins import update_ca_pins
 from peer.home.home import Home
-from testkit.files import disk_space, read, write
+from testkit.files import disk_space, mounted_disk, read, write
 from testkit.peers.cached import MIB, backdate, cached, cached_numbers, overwrite, uploaded_bytes, use_cache
 from testkit.peers.devices import Devices, fails, fast
 from testkit.tls import ca_file
@@ -177,10 +177,8 @@ async def test_a_cache_inside_a_shared_folder_is_neither_published_nor_written(
 
 @pytest.fixture
 def small_disk(tmp_path: Path) -> Iterator[Path]:
-    (disk := tmp_path / "disk").mkdir()
-    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=20m,mode=700", "none", disk], check=True)
-    yield disk
-    subprocess.run(["umount", "--lazy", disk], check=True)
+    with mounted_disk(tmp_path / "disk", 20) as disk:
+        yield disk
 
 
 @needs_root

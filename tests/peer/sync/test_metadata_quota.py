@@ -319,10 +319,9 @@ async def test_concurrent_downloads_do_not_count_on_the_same_free_space(
 
     with disk_space(total_bytes=20 * MIB, free_bytes=MIB + 1_500_000, below=crew):
         await ben.sync.add("boats", crew, mode="receive-only")
-        await until(lambda: sum(download.has_begun for download in downloads) == 2)
-        claims = sorted(download.unallocated_bytes(crew.stat().st_dev) for download in downloads)
-    # The later download leaves out the files that do not fit beside those of the earlier one.
-    assert 0 < claims[0] <= 500_000 and claims[1] == 1_000_000
+        await ben.until_sync(lambda report: [asked.count for asked in report.questions] == [1])
+        await until(lambda: [download.has_begun for download in downloads] == [True])
+        assert [download.unallocated_bytes(crew.stat().st_dev) for download in downloads] == [1_000_000]
 
 
 @pytest.mark.parametrize("role", ["sync", "replica"])

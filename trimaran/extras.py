@@ -16,7 +16,7 @@ from urllib.parse import unquote, urlsplit
 from trimaran.hints import shell_line
 
 
-def install_command(extra: Literal["torrent"]) -> str:
+def install_command(extra: Literal["mount", "torrent"]) -> str:
     """Return a shell command that adds `extra` to this installation, using the origin recorded under PEP 610."""
     try:
         origin = json.loads(metadata.distribution("trimaran").read_text("direct_url.json") or "{}")

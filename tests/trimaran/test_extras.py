@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from peer.extras import install_command
+from trimaran.extras import install_command
 
 
 @pytest.mark.parametrize(
