@@ -98,6 +98,11 @@ def test_small_operations_are_surveyed(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
+def test_a_mount_is_timed_beside_sshfs(tmp_path: Path) -> None:
+    assert output_of(tmp_path, "benchmarks.mounts --scale 0.005 --rounds 1 --keep=").count("'verdict'") == 6
+
+
+@pytest.mark.long
 def test_a_fleet_loads_a_model(tmp_path: Path) -> None:
     assert output_of(tmp_path, "benchmarks.models --scale 0.01 --rounds 1 --keep=").count("'verdict'") == 4
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import mmap
 import os
+import shlex
 import shutil
 import signal
 import subprocess
@@ -20,6 +21,7 @@ from deployment import TIMEOUT_SECONDS, Deployment, Device, read_text, write_fil
 
 from testkit.cli_users import first_json_output, install_startup_code, run_as_job
 from testkit.files import mounted_disk, read
+from testkit.hosts.guides import commands
 from testkit.network.ports import free_ports
 from testkit.processes import Process, kill_daemon, wait_until
 
@@ -273,3 +275,22 @@ def test_without_fuse_the_error_says_what_to_install(deployment: Deployment, tmp
     deployment.owner.cli.variables["PATH"] = str(tmp_path)
     result = deployment.owner.cli.run("mount", "crew", str(tmp_path / "mount"))
     assert result.returncode == 2 and "apt install fuse3" in result.stderr and "[mount]" in result.stderr
+
+
+def test_the_commands_of_the_guide_work(deployment: Deployment, mount: Mount) -> None:
+    ana, ben = deployment.owner, deployment.add_member("ben")
+
+    def arguments(heading: str) -> list[list[str]]:
+        script = commands("disk-space", heading).replace("~", str(ben.folder))
+        return [shlex.split(line, comments=True)[1:] for line in script.splitlines()]
+
+    ana.share(write_files(ana.folder / "campaign", {"raw/march/a": "1", "raw/april/b": "2"}))
+    for text in ("first", "second", "third"):
+        ana.share(write_files(ana.folder / "dataset", {"rows": text}))
+    ben.cli.answer("sync", "add", "crew/campaign", str(campaign := ben.folder / "Campaign"))
+    ben.cli.answer("sync", "wait")
+    for words in (*arguments("Free and keep"), *arguments("See what takes the space")):
+        ben.cli.answer(*words)
+    assert read(campaign) == {"raw/march/a": b"1"}
+    group, pinned = (mount(ben, *words[1:])[0] for words in arguments("Mount a group or a share"))
+    assert (read(group)["campaign/raw/april/b"], read(pinned)) == (b"2", {"rows": b"second"})

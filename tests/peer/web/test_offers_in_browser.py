@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 from pathlib import Path
 
@@ -9,7 +10,7 @@ import pytest
 
 from testkit.browser import Browser, assert_accessible, take_screenshot
 from testkit.browser_steps import click
-from testkit.files import arrives, names, read, write
+from testkit.files import arrives, mounted_disk, names, read, write
 from testkit.peers.devices import Devices, fails
 from testkit.peers.web_ui import web_ui
 from testkit.waiting import eventually, until
@@ -203,3 +204,32 @@ async def test_only_work_that_nothing_publishes_is_unshared(devices: Devices, ho
         str(home_folder / "everything/site"): ["site/index"],
         str(home_folder / "everything/stray"): [],
     }
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="it needs root")
+async def test_a_part_is_offered_of_a_folder_that_does_not_fit(
+    devices: Devices, browser: Browser, home_folder: Path
+) -> None:
+    ana, ben = await devices.add("Ana"), await devices.add("Ben")
+    anas = write(home_folder / "anas", {"raw/take": os.urandom(9 << 20), "notes/plan": "plan"})
+    await ana.sync.add("boats/Film", anas)
+    with mounted_disk(home_folder / "Trimaran", 8):
+        bens = home_folder / "Trimaran/boats/Film"
+        page = await browser.open(await ben.ui())
+        await page.get_by_text("This device has room for 6.4 MiB").wait_for()
+        await click(page, "Choose a part…")
+        dialog = page.get_by_role("dialog")
+        await dialog.get_by_role("checkbox", name="raw").uncheck()
+        await click(page, "Start syncing")
+        await arrives(bens / "notes/plan", "plan")
+
+        write(anas, {"cuts/one": os.urandom(7 << 20)})
+        await page.get_by_role("link", name="Synced folders").click()
+        await page.get_by_text("7.0 MiB of files that would leave little space").wait_for()
+        await page.get_by_text("Trimaran can free little of this disk").wait_for()
+        await assert_accessible(page)
+        await click(page, "Choose files…")
+        assert not await dialog.get_by_role("checkbox", name="cuts").is_checked()
+        await click(page, "Cancel", "Download them anyway")
+        await ben.until_sync(lambda report: report.sync_state == "up-to-date")
+        assert read(bens).keys() == {"notes/plan", "cuts/one"}

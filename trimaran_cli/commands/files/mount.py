@@ -42,7 +42,7 @@ def mount(
     For example:
 
         trimaran mount crew ~/Crew
-        trimaran mount crew/dataset@v2 data
+        trimaran mount crew/dataset@2 data
 
     Args:
         shared: A group, a share, or one version of it, by its number, tag or hash.
