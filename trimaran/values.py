@@ -227,7 +227,7 @@ def parse_path_in_group(text: str) -> tuple[str, str, str]:
 
 def exact_pattern(path: str) -> str:
     """Return the pattern that matches only this path of a folder, and what is below it."""
-    return "/" + re.sub(r"[\\*?\[\] ]", r"\\\g<0>", path)
+    return "/" + re.sub(r"[\\*?\[\]\s]", r"\\\g<0>", path)
 
 
 class Source(Enum):

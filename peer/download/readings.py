@@ -365,7 +365,7 @@ class Readings:
             for share_id, name in list(cached.names.items()):
                 if share_ids is not None and share_id not in share_ids:
                     continue
-                if not _is_unlisted(view, share_id, key[1]):
+                if not is_unlisted(view, share_id, key[1]):
                     head = view.shares.get(share_id)
                     cached.names[share_id] = name if head is None else head.name
                     continue
@@ -443,7 +443,7 @@ def _parts_of(manifest: Manifest, spans: Sequence[Span]) -> list[FilePart]:
     ]
 
 
-def _is_unlisted(view: GroupView, share_id: int, manifest_id: str) -> bool:
+def is_unlisted(view: GroupView, share_id: int, manifest_id: str) -> bool:
     """Return whether a listed view shows that a share has no version with this manifest."""
     if share_id not in view.shares:
         # A share's id is the revision that created it, so a view at or past that revision would list the

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import shutil
 import sys
 import threading
@@ -25,11 +24,12 @@ from trimaran.chunks import list_bytes_max
 from trimaran.errors import NoSpaceError
 from trimaran.formatting import format_size
 from trimaran.hints import command_line
+from trimaran.system.paths import existing_ancestor
 
 # Automatic downloads leave this much of each disk free, or a twentieth of a smaller disk.
 FREE_BYTES: Final = 5 << 30
-# A download that would leave less than it takes must leave this much, or a fifth of a smaller disk, or else ask.
-SPARE_BYTES_MAX: Final = 20 << 30
+# A download asks before it leaves less than this, or than a fifth of a smaller disk, unless it is negligible.
+SPARE_BYTES_MAX: Final = 10 << 30
 NO_SPACE: Final = "there is not enough disk space on this device"
 _NEGLIGIBLE_LISTS_BYTES: Final = 64 << 10
 
@@ -39,14 +39,7 @@ class Room(NamedTuple):
 
     free_bytes: int
     unasked_bytes: int  # What a download may take without a question.
-    consented_bytes: (
-        int  # What it may take with the user's consent, at best. That includes evicting the history.
-    )
     negligible_bytes: int  # What is not worth a question.
-
-
-def existing_ancestor(path: Path) -> Path:
-    return next(filter(os.path.isdir, (path, *path.parents)), path)
 
 
 def free_disk_bytes(disk: tuple[int, int, int], *, keeps_reserve: bool) -> int:
@@ -122,11 +115,24 @@ class DiskSpace:
         folder = existing_ancestor(folder)
         disk = shutil.disk_usage(folder)
         usable_bytes = free_disk_bytes(disk, keeps_reserve=True)
-        spare_bytes = min(disk.free // 2, disk.total // 5, SPARE_BYTES_MAX)
-        is_beside_home = folder.stat().st_dev == self._store.home.folder.stat().st_dev
-        evictable_bytes = self._history.used_bytes if is_beside_home else 0
-        unasked_bytes = min(usable_bytes, disk.free - spare_bytes) if disk.total else usable_bytes
-        return Room(disk.free, unasked_bytes, usable_bytes + evictable_bytes, disk.total // 100)
+        spare_bytes, negligible_bytes = min(disk.total // 5, SPARE_BYTES_MAX), disk.free // 100
+        unasked_bytes = min(usable_bytes, max(disk.free - spare_bytes, negligible_bytes))
+        return Room(disk.free, unasked_bytes if disk.total else usable_bytes, negligible_bytes)
+
+    def consented_bytes(self, folder: Path) -> int:
+        """Return what automatic downloads may add to a folder with the user's consent, if they can evict everything."""
+        existing = existing_ancestor(folder)
+        is_beside_home = existing.stat().st_dev == self._store.home.folder.stat().st_dev
+        evictable_bytes = self.trash_bytes(folder) + (self._history.used_bytes if is_beside_home else 0)
+        return free_disk_bytes(shutil.disk_usage(existing), keeps_reserve=True) + evictable_bytes
+
+    def trash_bytes(self, folder: Path) -> int:
+        """Return the size of the whole files in the trash of a folder and of those beside it."""
+        totals = self._store.index.trash_totals()
+        places = folder, folder.parent
+        return int(
+            sum(size for place, _, is_chunked, _, size in totals if not is_chunked and Path(place) in places)
+        )
 
     def require_quota(self, group: GroupKey, folder: Path, quota_bytes: int, added_bytes: int) -> None:
         """Check that a group's working copies in a folder, their trash and `added_bytes` fit into a quota."""

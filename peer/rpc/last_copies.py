@@ -100,9 +100,12 @@ async def in_trash(engine: Engine, rows: Sequence[TrashRow], on_progress: OnProg
 
 async def in_cache(
     engine: Engine, versions: Sequence[StoredVersion], on_progress: OnProgress
-) -> list[StoredVersion]:
-    """Return the cached versions that may be listed, and that have a file of which no device confirms a persistent copy."""
-    last = []
+) -> tuple[list[StoredVersion], list[StoredVersion]]:
+    """Return the cached versions with a file of which no device confirms a persistent copy, and the confirmed ones.
+
+    A version that is known to be no longer listed is in neither list.
+    """
+    last, confirmed = list[StoredVersion](), list[StoredVersion]()
     for version in versions:
         record = version.record
         request = t.ListVersions(record.group, record.name, file_id=record.share_id)
@@ -118,6 +121,5 @@ async def in_cache(
         cached = await asyncio.to_thread(record.files)
         files = {file.file_hash: Content(file.path, file.size_bytes) for file in cached}
         discard = DiscardedContent(GroupKey(record.group, record.group_id), name, files, record.version)
-        if await engine.copy_check.last_copies(discard, on_progress):
-            last.append(version)
-    return last
+        (last if await engine.copy_check.last_copies(discard, on_progress) else confirmed).append(version)
+    return last, confirmed

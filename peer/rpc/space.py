@@ -9,11 +9,10 @@ from collections.abc import Iterator
 from contextlib import suppress
 from functools import cache
 from pathlib import Path
-from typing import Literal
 
 from msgspec.structs import replace
 
-from peer.download.space import existing_ancestor
+from peer.home.ballast import drop_ballast_if_full, keep_ballast
 from peer.rpc import last_copies
 from peer.rpc.host import Host, handles
 from peer.session.engine import Engine
@@ -25,10 +24,10 @@ from trimaran.errors import TrimaranError
 from trimaran.formatting import format_size
 from trimaran.hints import command_line
 from trimaran.home import nested_homes
-from trimaran.system.disk_usage import DiskUsage, mount_point_of
+from trimaran.system.disk_usage import DiskUsage
+from trimaran.system.mounts import mount_point_of
+from trimaran.system.paths import existing_ancestor
 from trimaran.version_cache import StoredVersion, VersionCache, is_unused
-
-type _Kind = Literal["folder", "replica", "history", "trash", "unfinished", "cache", "read-cache", "home"]
 
 
 @handles(Client.space)
@@ -52,7 +51,9 @@ async def space(host: Host, free: bool, on_progress: r.OnProgress) -> list[r.Spa
 async def _measure(engine: Engine) -> list[r.SpaceUse]:
     copies, store = list(engine.store.copies.values()), engine.store
     # A file with several hard links counts for the first of these directories.
-    roots: dict[Path, _Kind] = {Path(folder.path): "folder" for folder in engine.sync.copies.all_folders()}
+    roots: dict[Path, r.SpaceKind] = {
+        Path(folder.path): "folder" for folder in engine.sync.copies.all_folders()
+    }
     roots |= dict.fromkeys(
         (replica.inventory.folder for replica in engine.replicas.by_group.values()), "replica"
     )
@@ -65,7 +66,7 @@ async def _measure(engine: Engine) -> list[r.SpaceUse]:
     def measure() -> list[r.SpaceUse]:
         # Each nested home reports itself.
         usage = DiskUsage({*roots, *nested_homes(store.home.folder)})
-        sizes = Counter[tuple[_Kind, Path, Path]]()
+        sizes = Counter[tuple[r.SpaceKind, Path, Path]]()
         for root, kind in roots.items():
             disk = mount_point_of(existing_ancestor(root))
             sizes[kind, disk if kind in ("trash", "unfinished") else root, disk] += usage.of(root)
@@ -81,13 +82,12 @@ async def _measure(engine: Engine) -> list[r.SpaceUse]:
 
 
 async def _release(engine: Engine, on_progress: r.OnProgress) -> None:
+    await asyncio.to_thread(drop_ballast_if_full, engine.home.folder)
     await asyncio.to_thread(engine.store.cache.release_disk)
     cache, _ = await asyncio.to_thread(engine.cached_versions.open, _cache_root(engine))
     unused = await asyncio.to_thread(_unused_versions, cache)
-    last = {version.content_directory for version in await last_copies.in_cache(engine, unused, on_progress)}
-    await asyncio.to_thread(
-        cache.remove_unused, [version for version in unused if version.content_directory not in last]
-    )
+    _, copied = await last_copies.in_cache(engine, unused, on_progress)
+    await asyncio.to_thread(cache.remove_unused, copied)
     # What is in no listed version can only be restored from here.
     rows = [
         row
@@ -96,6 +96,7 @@ async def _release(engine: Engine, on_progress: r.OnProgress) -> None:
     ]
     confirmed = set(rows).difference(await last_copies.in_trash(engine, rows, on_progress))
     await asyncio.to_thread(engine.history.release, confirmed)
+    await asyncio.to_thread(keep_ballast, engine.home.folder)
 
 
 def _cache_root(engine: Engine) -> Path:

@@ -59,7 +59,7 @@ from trimaran.errors import Exit, TrimaranError, UsageError
 from trimaran.hints import shell_line
 from trimaran.system import paths as system_paths
 from trimaran.system.entries import ListedEntry, path_status, scan_folder
-from trimaran.system.mounts import mount_points
+from trimaran.system.mounts import mount_points, own_mount_names, own_mount_point
 from trimaran.system.paths import real_path
 from trimaran.values import exact_pattern
 
@@ -68,6 +68,7 @@ _EXCLUDES_PROPOSED_MAX: Final = 30
 LOCKED: Final = PathIssue("unreadable", "it is open in another program")
 _IGNORED_BY_GIT: Final = PathIssue("ignored", "Git ignores it")
 _WILDCARD: Final = re.compile(r"(?<!\\)[*?\[]")
+OWN_MOUNT: Final = "a mount of a group, whose files this device does not store"
 MOUNT_POINT: Final = PathIssue("not-shareable", "a mount point; sync it as a folder of its own")
 
 
@@ -204,6 +205,8 @@ class _Walk:
         self._dereferenced: set[str] = set()  # The paths of the symlinks that were followed.
         has_mounts = options.skips_mounts and found.kind == "folder"
         self._mount_points = mount_points(found.path.as_posix()) if has_mounts else set()
+        # The files in these belong to other groups, and this device does not store them.
+        self._own_mount_names = own_mount_names()
 
     # The patterns are compiled on first use, because a group folder may have thousands of single files.
     @cached_property
@@ -322,6 +325,8 @@ class _Walk:
             # This precedes the checks of links and special files, which need not fail a share if Git ignores them.
             if self._holds(path, self._suspicions.check(path, is_folder=is_folder), is_folder=is_folder):
                 return
+        if entry.name in self._own_mount_names and own_mount_point(Path(entry.path)):
+            raise PathError(relative, OWN_MOUNT)
         if entry.path in self._mount_points:  # This comes before any access, because a mount can hang.
             raise PathError(relative, MOUNT_POINT.message)
         status = entry.stat(follow_symlinks=False)
@@ -395,6 +400,8 @@ class _Walk:
             real = link.resolve(strict=True)
         except OSError, RuntimeError:
             return "a link to nowhere"
+        if own_mount_point(real):
+            return f"a link into {OWN_MOUNT}"
         if description := secret_file(real):
             return f"a link to {description}"
         target_status = path_status(real)

@@ -10,9 +10,10 @@ import shutil
 import signal
 import subprocess
 import sys
+import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from urllib.request import ProxyHandler, build_opener
 
@@ -139,12 +140,72 @@ def test_only_an_unpinned_mount_follows_and_an_open_file_keeps_its_version(
     assert (following.exit_code, pinning.exit_code, read(latest), read(pinned)) == (4, 4, {}, {})
 
 
+def test_a_mount_is_never_published(deployment: Deployment, mount: Mount) -> None:
+    ana = deployment.owner
+    ana.share(write_files(ana.folder / "pay", {"salaries": "secret"}))
+    project = write_files(ana.folder / "project", {"own": "1"})
+    directory, _ = mount(ana, "crew/pay", "project/data")
+    linking = write_files(ana.folder / "linking", {"own": "1"})
+    (linking / "link").symlink_to(directory / "salaries")
+    for words in ((str(project),), (str(linking), "--dereference")):
+        assert "a mount of a group" in ana.cli.rejection("share", *words)[1]
+    mount(ana, "crew", "Trimaran/crew")
+    assert "is in the mount" in ana.cli.rejection("sync", "add", "crew/new")[1]
+
+
+def test_a_pinned_mount_obeys_withdrawals(deployment: Deployment, mount: Mount) -> None:
+    ana, ben = deployment.owner, deployment.add_member("ben")
+    ana.share(work := write_files(ana.folder / "work", {"secret": "key", "other": "text"}))
+    (work / "secret").unlink()
+    ana.share(work)
+    early, process = mount(ben, "crew/work@1", "early")
+    assert (early / "secret").read_bytes() == b"key"
+    ana.cli.answer("rm", "crew/work/secret", "--purge", "--yes")
+    wait_until(lambda: not is_readable(early / "secret"), TIMEOUT_SECONDS, "the purge")
+    late, _ = mount(ben, "crew/work@1", "late")
+    assert (is_readable(late / "secret"), (late / "other").read_bytes()) == (False, b"text")
+    ana.cli.answer("rm", "crew/work@1", "--yes")
+    wait_until(lambda: not process.is_alive, TIMEOUT_SECONDS, "the end of the mount")
+    assert process.exit_code == 3
+
+
+def is_readable(path: Path) -> bool:
+    return subprocess.run(["cat", path], capture_output=True, check=False).returncode == 0
+
+
+def test_an_outage_neither_ends_nor_empties_a_mount(deployment: Deployment, mount: Mount) -> None:
+    ana, ben = deployment.owner, deployment.add_member("ben")
+    ana.share(write_files(ana.folder / "work", {"file": "text"}))
+    (group, _), (_, pinning) = mount(ben, "crew", "crew"), mount(ben, "crew/work@1", "pinned")
+    deployment.kill_tracker()
+    kill_daemon(ben.home)
+    assert ben.cli.run("log", "crew/work").returncode == 6
+    time.sleep(2)  # The kernel trusts a name for a second.
+    assert run("ls", group) == "work\n" and pinning.is_alive
+
+
+def test_space_keeps_a_cached_version_that_cannot_be_fetched_again(deployment: Deployment) -> None:
+    ana, ben = deployment.owner, deployment.add_member("ben")
+    cached = {}
+    for name in ("listed", "deleted"):
+        ana.share(write_files(ana.folder / name, {"file": name}))
+        code = f"import trimaran; print(trimaran.cached_path('crew/{name}@1'), end='/file')"
+        cached[name] = Path(
+            subprocess.check_output([sys.executable, "-c", code], env=ben.cli.environment, text=True)
+        )
+    (cache,) = (use["path"] for use in ben.cli.answer("space") if use["kind"] == "cache")
+    run("find", cache, "-exec", "touch", "-h", "-d", "3 days ago", "{}", "+")
+    ana.cli.answer("rm", "crew/deleted", "--yes")
+    ben.cli.answer("space", "--free")
+    assert [name for name, path in cached.items() if path.exists()] == ["deleted"]
+
+
 def test_a_read_outlives_the_daemon_and_fails_without_a_seeder(deployment: Deployment, mount: Mount) -> None:
     ana, ben = deployment.owner, deployment.add_member("ben")
     files = {name: os.urandom(6 * MIB) for name in ("first", "second", "third")} | {"local": b"here"}
     ana.share(write_files(ana.folder / "work", files))
     ben.stop()
-    impatient = "import peer.settings as s; s.Timings.__init__.__kwdefaults__['give_up_seconds'] = 10.0"
+    impatient = "import peer.settings as s; s.DEFAULT_TIMINGS = s.Timings(give_up_seconds=8.0)"
     ben.cli.variables |= install_startup_code(ben.folder / "startup", impatient)
     ben.cli.answer("get", "crew/work/local", "-o", str(ben.folder))
     directory, process = mount(ben, "crew/work", "mount")
@@ -205,7 +266,10 @@ def test_a_device_joins_a_folder_that_is_larger_than_its_disk(deployment: Deploy
         directory, process = mount(ben, "crew/film", "all")
         assert files.items() <= read(directory).items()
         assert shutil.disk_usage(ben.folder).free > 30 * MIB
+        with suppress(OSError):
+            (ben.folder / "filler").write_bytes(bytes(64 * MIB))
         ben.cli.answer("sync", "free", str(film / "mine/data"))
+        (ben.folder / "filler").unlink()
         ben.cli.answer("sync", "keep", str(film / "cuts"))
         assert read(film).keys() == {"cuts/data", "mine/edit", "notes.txt"}
         assert "Released" in ben.cli.run("space", "--free").stdout

@@ -253,10 +253,13 @@ class JoinResult(FrozenStruct):
     tracker: NewTracker | None = None
 
 
+SpaceKind = Literal["folder", "replica", "history", "trash", "unfinished", "cache", "read-cache", "home"]
+
+
 class SpaceUse(FrozenStruct):
     """The disk space that one directory takes, without the other listed ones inside it."""
 
-    kind: Literal["folder", "replica", "history", "trash", "unfinished", "cache", "read-cache", "home"]
+    kind: SpaceKind
     path: str  # "trash" and "unfinished" have many directories, so theirs is `disk`.
     size_bytes: int
     disk: str  # The mount point of its disk.

@@ -350,3 +350,12 @@ class SyncOffer(FrozenStruct):
     size_bytes: int
     path: str  # The directory in which it would be synced.
     room_bytes: int = 0  # What sync may download to that disk without a question.
+
+
+class Freed(FrozenStruct):
+    """What `sync.free` has not deleted."""
+
+    staying: list[str]  # The paths that have unpublished files.
+    trashed_bytes: (
+        int  # The outdated files, which are now in the trash, since no other device need have them.
+    )

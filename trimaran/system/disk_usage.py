@@ -12,10 +12,6 @@ from trimaran.system.entries import link_status
 from trimaran.system.files import disk_usage_bytes
 
 
-def mount_point_of(path: Path) -> Path:
-    return next(filter(os.path.ismount, (path, *path.parents)), path)
-
-
 class DiskUsage:
     """Counts each file once, however many hard links it has. No directory includes another of the `roots`."""
 

@@ -7,6 +7,7 @@ import re
 import sys
 from contextlib import suppress
 from functools import lru_cache
+from itertools import chain
 from pathlib import Path, PurePosixPath
 from typing import Final, NamedTuple
 
@@ -31,6 +32,16 @@ def mount_points(folder: str) -> set[str]:
     return {mount.point for mount in inner if _is_within(mount.point, folder)}
 
 
+def own_mount_names() -> set[str]:
+    """Return the last names of the directories of `trimaran mount`, as a cheap test before `own_mount_point`."""
+    mounts = chain.from_iterable(_children_by_id(_table()).values())
+    return {PurePosixPath(mount.point).name for mount in mounts if mount.source == OWN_SOURCE}
+
+
+def mount_point_of(path: Path) -> Path:
+    return next(filter(os.path.ismount, (path, *path.parents)), path)
+
+
 def storage_id(path: str) -> str:
     """Return a text that changes when a mount makes a path lead to other files. The path need not exist.
 
@@ -38,7 +49,7 @@ def storage_id(path: str) -> str:
     """
     mount, _ = _mount_of(path)
     if mount is None:
-        point = next(filter(os.path.ismount, (Path(path), *Path(path).parents)), Path(path))
+        point = mount_point_of(Path(path))
         return file_system_id(point) if sys.platform == "win32" else str(point)
     disk = mount.source
     if disk.startswith("/dev/"):  # Such names depend on the order of detection.

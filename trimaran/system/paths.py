@@ -55,3 +55,8 @@ elif sys.platform == "win32":
     from trimaran.system.windows.paths import *
 else:
     from trimaran.system.posix.paths import *
+
+
+def existing_ancestor(path: Path) -> Path:
+    """Return a path if it is a directory, and otherwise the nearest one above it."""
+    return next(filter(Path.is_dir, (path, *path.parents)), path)

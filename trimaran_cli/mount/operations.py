@@ -87,7 +87,7 @@ class Operations(pyfuse3.Operations):
         state = ""
         if entry.kind != "folder":
             content = entry.target or entry.file_hash or entry.manifest_id
-            state = f"{entry.kind} {entry.is_executable} {entry.modified_at} {content}"
+            state = f"{entry.kind} {entry.size_bytes} {entry.is_executable} {entry.modified_at} {content}"
         # The hash of a string is SipHash. The secret keeps a member from choosing two files with the same one.
         return hash(f"{self._secret}{path}\0{state}") % (1 << 62) | 1 << 62
 
@@ -187,7 +187,8 @@ class Operations(pyfuse3.Operations):
         if top is not None and top.manifest_id != node.entry.manifest_id and top != node.compared_with:
             node.compared_with = top
             current = self._tree.find(node.path)
-            if current is not None and current.file_hash == node.entry.file_hash != "":
+            is_same = current and current.file_hash == node.entry.file_hash != ""
+            if current and is_same and current.size_bytes == node.entry.size_bytes:
                 node.entry = replace(
                     current, modified_at=node.entry.modified_at, is_executable=node.entry.is_executable
                 )

@@ -42,24 +42,27 @@ class MountedTree:
     def follow(self, on_change: Callable[[], None]) -> NoReturn:
         """Keep the tree current and the daemon running, until access ends or the user stops the daemon. Blocks."""
 
+        is_listed = False
+
         def update(tops: list[Entry]) -> None:
+            nonlocal is_listed
             if self._top is None:
                 self._tops = {top.name: top for top in tops}
-            elif not tops:
-                raise NotFoundError(f"{self._group}/{self._top.name} was deleted.", code="withdrawn")
             else:
-                top = self._top if self.is_pinned else tops[0]
-                self._tops = {self._top.name if self._top.kind == "file" else "": top}
+                self._tops = {self._top.name if self._top.kind == "file" else "": tops[0]}
+            is_listed = True
             with self._lock:
                 current = set(self._tops.values())
                 self._details = {top: found for top, found in self._details.items() if top in current}
             on_change()
 
+        if self._top is not None:
+            update([self._top])
         while True:
             try:
-                self._files._watch(self._group, self._top.file_id if self._top else None, update)
+                self._files._watch(self._group, self._top, self.is_pinned, not is_listed, update)
             except (UnfinishedError, UnavailableError) as error:
-                if error.code == "peer-stopped" or not self._tops:
+                if error.code == "peer-stopped" or not is_listed:
                     raise
             time.sleep(RECONNECT_SECONDS)
 

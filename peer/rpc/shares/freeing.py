@@ -12,6 +12,7 @@ from contextlib import AsyncExitStack, asynccontextmanager, suppress
 
 from msgspec.structs import replace
 
+from peer.home.ballast import drop_ballast_if_full, keep_ballast
 from peer.home.records import FolderConfig, Selection
 from peer.manifest import Manifest
 from peer.paths import base_name, path_in_share
@@ -20,6 +21,7 @@ from peer.sharing.copy_check import Content, DiscardedContent
 from peer.storage.plan import Selector
 from peer.storage.rows import ContentScope, is_file
 from peer.sync.planning.situation import Update
+from peer.sync.planning.versions import is_current
 from peer.sync.state import transitions
 from peer.sync.state.live_copy import LiveCopy
 from peer.sync.status.space_question import WaitingPaths
@@ -45,6 +47,7 @@ async def changing_selection(
     copies that have such files are suspended meanwhile. Raises `TrimaranError` and `OSError`.
     """
     require_selectable(folder)
+    await asyncio.to_thread(drop_ballast_if_full, engine.home.folder)
     deselected, superseded = tuple(map(exact_pattern, remove)), set(map(exact_pattern, (*add, *remove)))
     others = tuple(pattern for pattern in folder.exclude if pattern not in superseded)
     changed = replace(folder, exclude=others + deselected)
@@ -74,13 +77,16 @@ async def changing_selection(
             if await asyncio.to_thread(any, engine.store.index.rows_at(live.copy, tops[live.copy.top])):
                 await _delete_files(engine, live, changed, selector, file_hashes)
     await asyncio.to_thread(engine.history.collect)
+    await asyncio.to_thread(keep_ballast, engine.home.folder)
 
 
 async def download_anyway(engine: Engine, folder: FolderConfig, paths: Sequence[str]) -> None:
     """Let the next update take these paths of a folder, even if that leaves little free space. "" is the whole folder."""
     by_top = _by_top(folder, paths)
     for live in engine.sync.copies.in_folder(folder):
-        if kept := [live.copy.top] if "" in paths else by_top.get(live.copy.top):
+        kept = [live.copy.top] if "" in paths else by_top.get(live.copy.top)
+        # Only an update ends the consent, so one that needs none would apply to a later version.
+        if kept and not (live.head and is_current(live.copy, folder, live.head)):
             async with engine.sync.copies.suspended(live):
                 live.apply(transitions.keep_paths, kept)
                 live.failures.pop(Update, None)

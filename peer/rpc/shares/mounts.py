@@ -13,7 +13,8 @@ from pathlib import Path
 from typing import Final
 
 from cluster.api import types as t
-from peer.download.errors import bad_manifest
+from peer.download.errors import bad_manifest, version_gone
+from peer.download.readings import is_unlisted
 from peer.home.records import GroupKey
 from peer.manifest import ManifestError
 from peer.rpc.host import Count, Host, handles
@@ -31,30 +32,42 @@ LISTING_POLL_SECONDS: Final = 0.02
 
 @handles(Files._watch)
 async def watch(
-    host: Host, group: str, share_id: int | None, on_shares: Callable[[list[r.Entry]], None]
+    host: Host,
+    group: str,
+    top: r.Entry | None,
+    is_pinned: bool,
+    accepts_saved: bool,
+    on_shares: Callable[[list[r.Entry]], None],
 ) -> None:
     engine = await host.engine()
     await engine.readings.ensure_token(group)
     key = engine.agent.credentials.require_group(group)
-    shown: dict[int, t.FileView] | None = None
+    shown: dict[int, t.FileView] = {}
+    is_first = True
     while True:
         engine = await host.engine()  # A change of the settings restarts it.
         engine.readings.check_access(key)
         engine.agent.join_group(group)
         view = engine.agent.views.get(key)
-        if view.is_loaded or (shown is None and engine.agent.is_outage_confirmed):
-            heads = {number: head for number, head in view.shares.items() if share_id in (None, number)}
-            changed = [
-                number for number, head in heads.items() if shown and shown.get(number, head) is not head
-            ]
+        if top is not None and view.is_loaded:
+            engine.agent.views.track(key, top.file_id)
+            if top.file_id not in view.shares or (
+                is_pinned and is_unlisted(view, top.file_id, top.manifest_id)
+            ):
+                raise version_gone(group, top.name)
+        if not is_pinned and (
+            view.is_loaded or (accepts_saved and is_first and engine.agent.is_outage_confirmed)
+        ):
+            heads = dict(view.shares) if top is None else {top.file_id: view.shares[top.file_id]}
+            changed = [number for number, head in heads.items() if shown.get(number, head) is not head]
             chosen = await asyncio.gather(
-                *(_version_to_show(engine, view, (shown or {})[number], heads[number]) for number in changed)
+                *(_version_to_show(engine, view, shown[number], heads[number]) for number in changed)
             )
             heads.update(zip(changed, chosen, strict=True))
-            if heads != shown:
+            if is_first or heads != shown:
                 on_shares([top_entry(version, key.id) for version in heads.values()])
-            shown = heads
-        await asyncio.sleep(LISTING_POLL_SECONDS if shown is None else POLL_SECONDS)
+            shown, is_first = heads, False
+        await asyncio.sleep(LISTING_POLL_SECONDS if accepts_saved and is_first else POLL_SECONDS)
 
 
 async def _version_to_show(
@@ -88,8 +101,8 @@ async def _version_of(host: Host, top: r.Entry, path: str) -> AsyncIterator[Vers
     engine = await host.engine()
     answered = engine.downloads.responders((GroupKey(top.group, top.group_id), top.manifest_id))
     async with engine.readings.opened(top, answered) as reading:
-        if (reading.manifest.kind, reading.manifest.size_bytes) != (top.kind, top.size_bytes):
-            raise bad_manifest(top, ManifestError("its kind or size differs from the group's listing"))
+        if reading.manifest.kind != top.kind:
+            raise bad_manifest(top, ManifestError("its kind differs from the group's listing"))
         yield Version(top, reading.manifest, top.shared, path)
 
 

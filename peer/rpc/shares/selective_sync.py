@@ -7,28 +7,32 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
+from itertools import islice
 from pathlib import Path
 
 from msgspec.structs import replace
 
 from peer.home.records import FolderConfig
-from peer.paths import base_name, composed, covering_path, parent_of, with_ancestors
+from peer.paths import base_name, composed, covering_path, is_housekeeping, parent_of, with_ancestors
 from peer.patterns import path_of_pattern
 from peer.rpc.host import Host, handles
 from peer.rpc.shares.browse import resolve_version
 from peer.rpc.shares.files import list_or_cached
 from peer.rpc.shares.freeing import changing_selection, download_anyway, require_selectable
 from peer.rpc.shares.sync import find_folders
-from peer.rpc.shares.sync_wait import no_space_error, settle
+from peer.rpc.shares.sync_wait import NAMED_MAX, no_space_error, settle
 from peer.session.engine import Engine
 from peer.storage.plan import Selector
+from peer.sync.planning.situation import Update
+from peer.sync.planning.versions import has_selection, has_version
 from peer.sync.status.space_question import waiting_for_space
-from trimaran.errors import ConflictError, NotFoundError, UnfinishedError, usage_error
+from trimaran.errors import ConflictError, NoSpaceError, NotFoundError, UnfinishedError, usage_error
 from trimaran.hints import command_line
-from trimaran.reports import OnProgress, SyncFolder, SyncState
+from trimaran.reports import Freed, OnProgress, SyncFolder, SyncState
 from trimaran.rpc.sync import Sync
+from trimaran.system.entries import scan_folder
 from trimaran.system.paths import real_path
 from trimaran.values import exact_pattern
 
@@ -57,7 +61,7 @@ async def _select(
 
 
 @handles(Sync.free)
-async def free(host: Host, path: Path, on_progress: OnProgress) -> list[str]:
+async def free(host: Host, path: Path, on_progress: OnProgress) -> Freed:
     folder, tree, inner = await _locate(host, path)
     remove = [inner] if inner else await tree.names("")
     if not remove:
@@ -65,12 +69,15 @@ async def free(host: Host, path: Path, on_progress: OnProgress) -> list[str]:
             f"{folder.target} has no parts to free.",
             f"To stop syncing it: {command_line('sync remove', folder.target)}",
         )
-    staying = await _select(await host.engine(), folder, (), remove, on_progress)
-    return [f"{folder.path}/{name}" for name in staying]
+    engine = await host.engine()
+    before_bytes = await asyncio.to_thread(engine.space.trash_bytes, Path(folder.path))
+    staying = await _select(engine, folder, (), remove, on_progress)
+    trashed_bytes = await asyncio.to_thread(engine.space.trash_bytes, Path(folder.path)) - before_bytes
+    return Freed(staying=[f"{folder.path}/{name}" for name in staying], trashed_bytes=max(0, trashed_bytes))
 
 
 @handles(Sync.keep)
-async def keep(host: Host, path: Path, on_progress: Callable[[SyncFolder], None]) -> list[str]:
+async def keep(host: Host, path: Path, share: bool, on_progress: Callable[[SyncFolder], None]) -> list[str]:
     engine, (folder, tree, inner) = await host.engine(), await _locate(host, path)
     deselected = {found: pattern for pattern in folder.exclude if (found := path_of_pattern(pattern))}
     selected = [found for found in deselected if covering_path(composed(inner), {composed(found)})]
@@ -89,6 +96,13 @@ async def keep(host: Host, path: Path, on_progress: Callable[[SyncFolder], None]
     exclude = [pattern for pattern in folder.exclude if pattern not in dropped]
     changed = replace(folder, exclude=tuple(dict.fromkeys((*exclude, *map(exact_pattern, siblings)))))
     await _require_selected(changed, tree, inner)
+    if not share and changed.publishes and (own := await asyncio.to_thread(_local_files, changed, selected)):
+        raise ConflictError(
+            f"Syncing {path} would share the files that this device has there. Nothing was changed.",
+            code="would-share",
+            details=own,
+            hint=f"Move them away, or share them: {command_line('sync keep', path, share=True)}",
+        )
     await engine.sync.folders.check(changed)
     await engine.sync.folders.change(folder, changed)
     await download_anyway(engine, changed, [inner])
@@ -141,7 +155,11 @@ async def _locate(host: Host, path: Path) -> tuple[FolderConfig, _GroupTree, str
         if folder := max(around, key=lambda folder: len(folder.path), default=None):
             require_selectable(folder)
             tree = _GroupTree(host, folder)
-            if (inner := await tree.find("/".join(real.relative_to(folder.path).parts))) is None:
+            typed = "/".join(real.relative_to(folder.path).parts)
+            inner = await tree.find(typed)
+            if inner is None and exact_pattern(typed) in folder.exclude:  # It has only the user's own files.
+                inner = typed
+            if inner is None:
                 raise usage_error(
                     f"The group does not have {real}. Nothing was changed.",
                     f"To list what it has: {command_line('ls', folder.target)}",
@@ -162,6 +180,27 @@ async def _local_names(folder: FolderConfig, path: str) -> list[str]:
     return []
 
 
+def _local_files(folder: FolderConfig, paths: Sequence[str]) -> tuple[str, ...]:
+    """Return some of the local files at or below these paths, in any spelling, that a folder selects. Blocks."""
+    roots, selector = set(map(composed, paths)), Selector(replace(folder.selection, has_name=True))
+    leading = set(with_ancestors(roots))
+
+    def below(directory: str) -> Iterator[str]:
+        with scan_folder(f"{folder.path}/{directory}") as listing:
+            entries = list(listing)
+        for entry in entries:
+            path, is_folder = f"{directory}{entry.name}", entry.is_dir(follow_symlinks=False)
+            is_within = covering_path(composed(path), roots) is not None
+            if selector.excludes(path, is_folder=is_folder) or is_housekeeping(entry.name):
+                continue
+            if is_folder and (is_within or composed(path) in leading):
+                yield from below(f"{path}/")
+            elif is_within:
+                yield f"{folder.path}/{path}"
+
+    return tuple(islice(below(""), NAMED_MAX)) if roots else ()
+
+
 async def _require_selected(folder: FolderConfig, tree: _GroupTree, path: str) -> None:
     """Raise `ConflictError` if a folder is paused, or if patterns that the user has written leave out a path."""
     if folder.is_paused:
@@ -169,7 +208,8 @@ async def _require_selected(folder: FolderConfig, tree: _GroupTree, path: str) -
         raise ConflictError(
             f"Syncing {folder.target} is paused. Nothing was changed.", code="paused", hint=hint
         )
-    selector, is_folder = Selector(folder.selection), bool(await tree.names(path))
+    selector = Selector(folder.selection)
+    is_folder = await tree.find(path) is not None and bool(await tree.names(path))
     index_path = path if folder.is_group_folder else f"{base_name(folder.path)}/{path}"
     if path and (
         selector.excludes(index_path, is_folder=True) if is_folder else not selector.selects(index_path)
@@ -196,19 +236,19 @@ async def _wait_for(
     for short, sizes in waiting_for_space(engine.sync.copies, folder).items():
         if any(overlaps(short.copy.parent / waiting) for waiting in sizes) and report.questions:
             raise no_space_error(report, report.questions[-1])
-    for share in engine.sync.reports.folder_shares(folder):
-        live = share.live
-        if live is None or not overlaps(Path(live.copy.path)) or share.has_arrived:
+    for _, head, live, status, _ in engine.sync.reports.folder_shares(folder):
+        if live is None or head is None or not overlaps(Path((copy := live.copy).path)):
             continue
-        outstanding = live.copy.outstanding if live.copy.selection == folder.selection else None
-        is_left_out = share.status.state is SyncState.SKIPPED and not Path(path).is_relative_to(
-            live.copy.path
-        )
-        if not is_left_out and (
-            outstanding is None or any(overlaps(live.copy.parent / other) for other in outstanding)
-        ):
-            raise UnfinishedError(
-                f"{path} is selected, but has not arrived completely: {share.status.message or report.sync_state.value}.",
-                code=share.status.code or "unfinished",
-                hint=f"Syncing continues. For details: {command_line('sync list')}",
-            )
+        if status.state is SyncState.SKIPPED and not Path(path).is_relative_to(copy.path):
+            continue
+        # An update that has ended without an error has brought everything but the paths that it has skipped.
+        failure = live.failures.get(Update)
+        has_ended = live.download is None and not (failure and failure.status)
+        lacking = copy.issues if copy.outstanding is None and has_ended else copy.outstanding
+        has_head = has_version(copy, head) and has_selection(copy, folder)
+        if not has_head or lacking is None or any(overlaps(copy.parent / other) for other in lacking):
+            message = f"{path} is selected, but has not arrived completely: {status.message or report.sync_state.value}."
+            hint = f"Syncing continues. For details: {command_line('sync list')}"
+            if status.code == "no-space":
+                raise NoSpaceError(message, code=status.code, hint=hint).at(folder.path)
+            raise UnfinishedError(message, code=status.code or "unfinished", hint=hint)

@@ -181,7 +181,7 @@ def _require_up_to_date(report: SyncFolder) -> None:
             f"{target} has changes in paths that this device leaves out.",
             code="partial",
             details=details,
-            hint="Select those paths again, or move the files out of the folder.",
+            hint=f"Move the files out of the folder, or share them: {command_line('sync keep', 'PATH', share=True)}",
         )
     if state is not SyncState.UP_TO_DATE or details:
         code = report.reason_code or "partial"

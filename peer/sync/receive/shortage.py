@@ -11,24 +11,28 @@ from collections.abc import Mapping
 from itertools import chain
 
 from peer.download.errors import ShortageError
-from peer.download.space import NO_SPACE, Room
+from peer.download.space import NO_SPACE, DiskSpace, Room
 from peer.home.records import PathIssue
 from peer.paths import covering_path, parent_of, with_ancestors
-from peer.storage.plan import Plan, Policy
+from peer.storage.plan import PathStep, Plan, Policy
 from peer.storage.rows import disk_bytes
 from peer.storage.staging import allocated_bytes
 from peer.sync.receive.job import UpdateJob, Work
 
 
-def paths_to_ask_about(job: UpdateJob, plan: Plan, room: Room, claimed_bytes: int) -> dict[str, PathIssue]:
+def paths_to_ask_about(
+    job: UpdateJob, plan: Plan, space: DiskSpace, claimed_bytes: int
+) -> dict[str, PathIssue]:
     """Return the new files and directories that must wait. `claimed_bytes` is what other downloads are about to take.
 
     Raises `ShortageError` if that is all of a share that has yet to arrive.
     """
-    copy, needs = job.copy, _needs(job, plan)
-    taken = {step.path for step in plan.puts if step.source or (step.old and not step.old.is_folder)}
+    copy, needs, room = job.copy, _needs(job, plan), space.room(job.copy.storage_root)
+    taken = {step.path for step in plan.puts if step.source or _is_edit(step, room)}
     kept = {path for path in needs if covering_path(path, copy.kept_paths)}
-    if claimed_bytes + sum(needs[path] for path in kept | taken) <= room.consented_bytes:
+    if kept and claimed_bytes + sum(map(needs.__getitem__, kept | taken)) <= space.consented_bytes(
+        copy.storage_root
+    ):
         taken |= kept
     # A share of a group folder is asked about as a whole, unless a part of it is here.
     is_whole = copy.base is None and job.folder is not None and job.folder.is_group_folder
@@ -48,6 +52,13 @@ def paths_to_ask_about(job: UpdateJob, plan: Plan, room: Room, claimed_bytes: in
     if copy.top in waiting:
         raise ShortageError(NO_SPACE, "no-space", sizes[copy.top])
     return waiting
+
+
+def _is_edit(step: PathStep, room: Room) -> bool:
+    """Whether a step replaces a file, with one that is not much larger."""
+    if step.old is None or step.old.is_folder or step.new is None:
+        return False
+    return step.new.size_bytes - step.old.signature.size_bytes <= room.negligible_bytes
 
 
 def _by_new_directory(plan: Plan, needs: Mapping[str, int], opened: set[str]) -> Counter[str]:

@@ -24,7 +24,9 @@ def waiting_for_space(copies: WorkingCopies, folder: FolderConfig) -> WaitingPat
     """Return the paths that wait, apart from those that an answer has settled. A mirror never asks."""
     waiting = {}
     selector = Selector(folder.selection)
-    for live in copies.in_folder(folder) if folder.receives and not folder.undoes_local_changes else ():
+    for live in copies.in_folder(folder) if folder.receives else ():
+        if (copies.effective_folder(live) or folder).undoes_local_changes:
+            continue
         copy, failure = live.copy, live.failures.get(Update)
         sizes = {path: issue.size_bytes for path, issue in copy.issues.items() if issue.code == "no-space"}
         has_failed = failure is not None and failure.status is not None and failure.status.code == "no-space"
@@ -47,9 +49,9 @@ def space_question(waiting: WaitingPaths, folder: FolderConfig, space: DiskSpace
         for path, size_bytes in paths.items()
     }
     total_bytes, room = sum(sizes.values()), space.room(Path(folder.path))
-    answers: dict[Answer, str] = {} if folder.path in sizes else {"free": "Leave them out on this device"}
+    answers: dict[Answer, str] = {} if folder.path in sizes else {"free": "Do not store them on this device"}
     effect = "do not fit"
-    if total_bytes <= room.consented_bytes:
+    if total_bytes <= space.consented_bytes(Path(folder.path)):
         answers["keep"], effect = "Download them anyway", "would leave little space"
     largest = heapq.nlargest(PATHS_MAX, sorted(sizes), key=sizes.__getitem__)
     return Question(

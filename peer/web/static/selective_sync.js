@@ -13,7 +13,7 @@ import { canWrite } from "/roles.js";
 import { FilePicker } from "/sharing.js";
 
 const ENTRIES_SHOWN = 500;
-const EXACT_PATTERN = /^\/(?:\\.|[^\\*?[\] ])+(?<!\/)$/;
+const EXACT_PATTERN = /^\/(?:\\.|[^\\*?[\]\s])+(?<!\/)$/s;
 
 export const SYNC_EFFECTS = {
   "two-way": "Changes sync both ways.",
@@ -26,7 +26,7 @@ export const SYNC_EFFECTS = {
 export const targetOf = ({ group, name }) => (name ? `${group}/${name}` : group);
 
 /** This must agree with `exact_pattern` in the daemon. */
-const exactPattern = (path) => `/${path.replace(/[\\*?[\] ]/g, "\\$&")}`;
+const exactPattern = (path) => `/${path.replace(/[\\*?[\]\s]/g, "\\$&")}`;
 
 export const deselectedPaths = (folder) =>
   folder.exclude.filter((pattern) => EXACT_PATTERN.test(pattern)).map(pathOfPattern);

@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 
 from testkit.files import arrives, mounted_disk, read, write
-from testkit.peers.devices import Device, Devices, fails
+from testkit.peers.devices import Device, Devices, fails, fast
 from testkit.waiting import eventually, until
-from trimaran.reports import SyncState
+from trimaran.reports import Freed, SyncState
 
 MIB = 1 << 20
 DISK_MEGABYTES = 20
@@ -74,7 +74,7 @@ async def test_a_part_of_a_freed_directory_comes_back_without_its_siblings_or_pr
     }
     await team.start(files)
     await team.ben.sync.wait()
-    assert await team.ben.sync.free(team.bens / "raw") == []
+    assert (await team.ben.sync.free(team.bens / "raw")).staying == []
     assert read(team.bens) == {"notes": b"5"}
     write(team.bens, {"raw/diary": "private"})
 
@@ -105,6 +105,7 @@ async def test_freeing_checks_the_path_and_the_last_copy(team: Team, tmp_path: P
     await arrives(team.bens / "new", "4")
     assert len(read(team.anas)) == 4
     await team.ana.stop()
+    await team.ben.restart(timings=fast(give_up_seconds=1))
     assert "has not arrived" in (await fails("no-peers", team.ben.sync.keep(team.bens / "notes"))).message
 
 
@@ -115,6 +116,7 @@ async def test_a_first_download_that_does_not_fit_asks_and_takes_the_chosen_part
     large = {"a/1": megabytes(12), "b/x/1": megabytes(5), "b/y/1": megabytes(4), "c/1": megabytes(8)}
     await team.start({**large, "notes/plan": "plan"})
     assert list(await team.asked_about("a", "b", "c")) == ["free"]
+    await fails("no-space", team.ben.sync.answer("boats/work", "keep"))
     assert read(team.bens) == {"notes/plan": b"plan"}
     assert "sync list" in (await fails("no-space", team.ben.sync.wait())).hint
 
@@ -185,6 +187,9 @@ async def test_a_mirror_keeps_its_whole_version_and_reports_the_failure(team: Te
             == [("failed", "its disk is full")]
         ),
     )
+    await team.ben.sync.free(team.bens / "weights")
+    await arrives(team.bens / "config", "2")
+    await fails("no-space", team.ben.sync.keep(team.bens / "weights"))
 
 
 @needs_root
@@ -225,3 +230,53 @@ async def test_space_releases_only_what_another_device_has(
     await team.ben.start()
     await eventually(lambda: sizes(free=True), lambda found: found["history"] == 2)
     assert await team.ana.files.read_bytes(await team.ana.files.stat("boats/work@1/model")) == first
+
+
+@pytest.mark.parametrize("name", ["raw", "café", "raw\u00a0", "x\u3000y"])
+async def test_keeping_shares_local_files_only_on_request(team: Team, name: str) -> None:
+    await team.start({f"{name}/a/1": "1", f"{name}/b/2": "2", "notes": "3"})
+    await team.ben.sync.wait()
+    await team.ben.sync.free(team.bens / name)
+    assert read(team.bens).keys() == {"notes"}
+    write(team.bens, {f"{name}/diary\u3000": "private"})
+    error = await fails("would-share", team.ben.sync.keep(team.bens / name))
+    assert list(error.details) == [f"{team.bens}/{name}/diary\u3000"]
+    await team.ben.sync.keep(team.bens / name / "a")
+    await team.ben.sync.keep(team.bens)
+    write(team.bens, notes="last")
+    await arrives(team.anas / "notes", "last")
+    assert len(read(team.anas)) == 3 and len(read(team.bens)) == 4
+    await team.ben.sync.keep(team.bens / name / "diary\u3000", share=True)
+    await arrives(team.anas / name / "diary\u3000", "private")
+
+
+async def test_keeping_notices_local_files_in_another_spelling(team: Team) -> None:
+    await team.start({"café/1": "1", "notes": "2"}, exclude=["/café"])
+    await team.ben.sync.wait()
+    write(team.bens, {unicodedata.normalize("NFD", "café/diary"): "private"})
+    await fails("would-share", team.ben.sync.keep(team.bens))
+
+
+@needs_root
+async def test_neither_an_earlier_keep_nor_a_growing_file_fills_the_disk(team: Team, disk: Path) -> None:
+    await team.start({"database": "small", "docs/a": "1"})
+    await team.ben.sync.wait()
+    await team.ben.sync.keep(team.bens)
+    write(team.anas, database=megabytes(18))
+    await team.asked_about("database")
+    await team.ben.sync.free(team.bens / "docs")
+    await team.ben.sync.keep(team.bens / "docs")
+    assert read(team.bens) == {"database": b"small", "docs/a": b"1"}
+    assert await team.ben.sync.free(team.bens / "database") == Freed(staying=[], trashed_bytes=5)
+
+
+@needs_root
+async def test_many_small_shares_do_not_fill_the_disk(team: Team, disk: Path) -> None:
+    await team.ben.sync.add("boats", team.bens, mode="receive-only")
+    write(disk, filler=megabytes(15))
+    for number in range(4):
+        await team.ana.share(write(team.anas, {f"{number}": os.urandom(400_000)}) / f"{number}", "boats")
+    await team.ben.until_sync(
+        lambda report: report.questions and report.present + report.questions[-1].count == 4
+    )
+    assert shutil.disk_usage(disk).free >= 4 * MIB

@@ -12,7 +12,7 @@ from typing import Annotated
 from cyclopts import Parameter
 
 from trimaran.client import Client
-from trimaran.errors import usage_error
+from trimaran.errors import UnfinishedError, usage_error
 from trimaran.extras import install_command
 from trimaran.hints import shell_line
 from trimaran.system.features import require_feature
@@ -66,8 +66,14 @@ def mount(
         )
         out.note("To unmount it, press Ctrl-C.")
 
-    with suppress(KeyboardInterrupt):
+    try:
         serve(client, tree, directory, on_mounted, lambda path, error: report(path, error.message))
+    except KeyboardInterrupt:
+        pass
+    except UnfinishedError as error:
+        if error.code != "peer-stopped":
+            raise
+        out.note(f"Unmounted {directory}, because the daemon was stopped.")
 
 
 def _require_fuse() -> None:
@@ -100,8 +106,8 @@ def _prepare_directory(client: Client, directory: Path) -> Path:
             f"{point} is already a mount.", f"To unmount it: {shell_line('fusermount3', '-uz', point)}"
         )
     for folder in client.sync.list():
-        if Path(folder.folder).is_relative_to(directory):
-            raise usage_error(f"{folder.folder} is a synced folder.", "Choose another directory.")
+        if Path(folder.folder).is_relative_to(directory) or directory.is_relative_to(folder.folder):
+            raise usage_error(f"{folder.folder} is a synced folder.", "Choose a directory beside it.")
     with suppress(FileExistsError):
         directory.mkdir(parents=True)
     if not directory.is_dir() or any(directory.iterdir()):
