@@ -87,7 +87,10 @@ async def _release(engine: Engine, on_progress: r.OnProgress) -> None:
     cache, _ = await asyncio.to_thread(engine.cached_versions.open, _cache_root(engine))
     unused = await asyncio.to_thread(_unused_versions, cache)
     _, copied = await last_copies.in_cache(engine, unused, on_progress)
-    await asyncio.to_thread(cache.remove_unused, copied)
+    kept = {version.content_directory for version in unused if version not in copied}
+    await asyncio.to_thread(
+        cache.remove_unused, [version for version in copied if version.content_directory not in kept]
+    )
     # What is in no listed version can only be restored from here.
     rows = [
         row

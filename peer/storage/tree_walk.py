@@ -325,10 +325,10 @@ class _Walk:
             # This precedes the checks of links and special files, which need not fail a share if Git ignores them.
             if self._holds(path, self._suspicions.check(path, is_folder=is_folder), is_folder=is_folder):
                 return
-        if entry.name in self._own_mount_names and own_mount_point(Path(entry.path)):
-            raise PathError(relative, OWN_MOUNT)
         if entry.path in self._mount_points:  # This comes before any access, because a mount can hang.
             raise PathError(relative, MOUNT_POINT.message)
+        if entry.name in self._own_mount_names and own_mount_point(Path(entry.path)):
+            raise PathError(relative, OWN_MOUNT)
         status = entry.stat(follow_symlinks=False)
         is_link = stat.S_ISLNK(status.st_mode)
         if is_link and not system_paths.has_links() and not self._options.dereference:

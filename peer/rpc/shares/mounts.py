@@ -43,21 +43,23 @@ async def watch(
     await engine.readings.ensure_token(group)
     key = engine.agent.credentials.require_group(group)
     shown: dict[int, t.FileView] = {}
-    is_first = True
+    is_first, has_caught_up = True, False
     while True:
         engine = await host.engine()  # A change of the settings restarts it.
         engine.readings.check_access(key)
         engine.agent.join_group(group)
         view = engine.agent.views.get(key)
-        if top is not None and view.is_loaded:
+        is_known = view.is_loaded
+        if top is not None and is_known:
             engine.agent.views.track(key, top.file_id)
-            if top.file_id not in view.shares or (
-                is_pinned and is_unlisted(view, top.file_id, top.manifest_id)
-            ):
+            head = view.shares.get(top.file_id)
+            has_caught_up |= (
+                head is not None and head.version >= top.version
+            )  # The view may lag behind `stat`.
+            is_known = has_caught_up and head is not None
+            if (head is None or (is_pinned and is_known)) and is_unlisted(view, top.file_id, top.manifest_id):
                 raise version_gone(group, top.name)
-        if not is_pinned and (
-            view.is_loaded or (accepts_saved and is_first and engine.agent.is_outage_confirmed)
-        ):
+        if not is_pinned and (is_known or (accepts_saved and is_first and engine.agent.is_outage_confirmed)):
             heads = dict(view.shares) if top is None else {top.file_id: view.shares[top.file_id]}
             changed = [number for number, head in heads.items() if shown.get(number, head) is not head]
             chosen = await asyncio.gather(

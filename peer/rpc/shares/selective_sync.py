@@ -15,8 +15,16 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from peer.home.records import FolderConfig
-from peer.paths import base_name, composed, covering_path, is_housekeeping, parent_of, with_ancestors
-from peer.patterns import path_of_pattern
+from peer.paths import (
+    aliases_of,
+    base_name,
+    composed,
+    covering_path,
+    is_housekeeping,
+    parent_of,
+    with_ancestors,
+)
+from peer.patterns import DEFAULT_IGNORES, Patterns, path_of_pattern
 from peer.rpc.host import Host, handles
 from peer.rpc.shares.browse import resolve_version
 from peer.rpc.shares.files import list_or_cached
@@ -44,18 +52,14 @@ async def select(
     path: Path,
     add: tuple[str, ...],
     remove: tuple[str, ...],
+    share: bool,
     on_progress: OnProgress,
 ) -> list[str]:
     engine = await host.engine()
     (folder,) = await find_folders(engine, shared, path)
-    return await _select(engine, folder, add, remove, on_progress)
-
-
-async def _select(
-    engine: Engine, folder: FolderConfig, add: Sequence[str], remove: Sequence[str], on_progress: OnProgress
-) -> list[str]:
     async with changing_selection(engine, folder, add, remove, on_progress) as changed:
-        pass
+        if not share:
+            await _reject_local_files(changed, add)
     await download_anyway(engine, changed, add)
     return [name for name in remove if await asyncio.to_thread(os.path.lexists, f"{folder.path}/{name}")]
 
@@ -71,7 +75,7 @@ async def free(host: Host, path: Path, on_progress: OnProgress) -> Freed:
         )
     engine = await host.engine()
     before_bytes = await asyncio.to_thread(engine.space.trash_bytes, Path(folder.path))
-    staying = await _select(engine, folder, (), remove, on_progress)
+    staying = await select(host, folder.target, Path(folder.path), (), tuple(remove), False, on_progress)
     trashed_bytes = await asyncio.to_thread(engine.space.trash_bytes, Path(folder.path)) - before_bytes
     return Freed(staying=[f"{folder.path}/{name}" for name in staying], trashed_bytes=max(0, trashed_bytes))
 
@@ -96,13 +100,8 @@ async def keep(host: Host, path: Path, share: bool, on_progress: Callable[[SyncF
     exclude = [pattern for pattern in folder.exclude if pattern not in dropped]
     changed = replace(folder, exclude=tuple(dict.fromkeys((*exclude, *map(exact_pattern, siblings)))))
     await _require_selected(changed, tree, inner)
-    if not share and changed.publishes and (own := await asyncio.to_thread(_local_files, changed, selected)):
-        raise ConflictError(
-            f"Syncing {path} would share the files that this device has there. Nothing was changed.",
-            code="would-share",
-            details=own,
-            hint=f"Move them away, or share them: {command_line('sync keep', path, share=True)}",
-        )
+    if not share:
+        await _reject_local_files(changed, selected)
     await engine.sync.folders.check(changed)
     await engine.sync.folders.change(folder, changed)
     await download_anyway(engine, changed, [inner])
@@ -180,25 +179,36 @@ async def _local_names(folder: FolderConfig, path: str) -> list[str]:
     return []
 
 
-def _local_files(folder: FolderConfig, paths: Sequence[str]) -> tuple[str, ...]:
-    """Return some of the local files at or below these paths, in any spelling, that a folder selects. Blocks."""
-    roots, selector = set(map(composed, paths)), Selector(replace(folder.selection, has_name=True))
+async def _reject_local_files(folder: FolderConfig, paths: Sequence[str]) -> None:
+    """Raise `ConflictError` if a folder with these settings would publish a local file that the paths have excluded."""
+    roots, ignored = set(map(composed, paths)), Patterns([*DEFAULT_IGNORES, *folder.exclude])
     leading = set(with_ancestors(roots))
 
-    def below(directory: str) -> Iterator[str]:
+    def below(directory: str, is_within: bool) -> Iterator[str]:
         with scan_folder(f"{folder.path}/{directory}") as listing:
             entries = list(listing)
         for entry in entries:
             path, is_folder = f"{directory}{entry.name}", entry.is_dir(follow_symlinks=False)
-            is_within = covering_path(composed(path), roots) is not None
-            if selector.excludes(path, is_folder=is_folder) or is_housekeeping(entry.name):
+            if ignored.match(path, is_folder=is_folder) or is_housekeeping(entry.name):
                 continue
-            if is_folder and (is_within or composed(path) in leading):
-                yield from below(f"{path}/")
-            elif is_within:
+            spellings = {path, *aliases_of(path)}
+            is_chosen = is_within or not roots.isdisjoint(spellings)
+            if is_folder and (is_chosen or not leading.isdisjoint(spellings)):
+                yield from below(f"{path}/", is_chosen)
+            elif is_chosen:
                 yield f"{folder.path}/{path}"
 
-    return tuple(islice(below(""), NAMED_MAX)) if roots else ()
+    if (
+        roots
+        and folder.publishes
+        and (own := await asyncio.to_thread(tuple, islice(below("", False), NAMED_MAX)))
+    ):
+        raise ConflictError(
+            "That would share the files that this device has there. Nothing was changed.",
+            code="would-share",
+            details=own,
+            hint=f"Move them away, or share them: {command_line('sync keep', 'PATH', share=True)}",
+        )
 
 
 async def _require_selected(folder: FolderConfig, tree: _GroupTree, path: str) -> None:

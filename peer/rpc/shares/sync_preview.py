@@ -18,6 +18,7 @@ from peer.home.records import FolderConfig, GroupKey, WorkingCopy
 from peer.manifest import Manifest
 from peer.rpc.host import Host, handles
 from peer.rpc.shares import sync
+from peer.rpc.shares.mounts import reject_paths_in_mounts
 from peer.session.engine import Engine
 from peer.sync.commands.preview import Previewer
 from peer.sync.state import folder_settings
@@ -43,7 +44,7 @@ async def preview(
     is_share: bool,
 ) -> PublishPreview:
     engine, (group, name) = await host.engine(), sync.parse_target(shared)
-    path = path or await sync.default_path(host, group, name)
+    await reject_paths_in_mounts([path := path or await sync.default_path(host, group, name)])
     if not name or not await asyncio.to_thread(os.path.exists, path):
         return PublishPreview(path=path.as_posix())
 

@@ -11,10 +11,10 @@ from collections.abc import Mapping
 from itertools import chain
 
 from peer.download.errors import ShortageError
-from peer.download.space import NO_SPACE, DiskSpace, Room
+from peer.download.space import NO_SPACE, DiskSpace
 from peer.home.records import PathIssue
 from peer.paths import covering_path, parent_of, with_ancestors
-from peer.storage.plan import PathStep, Plan, Policy
+from peer.storage.plan import Plan, Policy
 from peer.storage.rows import disk_bytes
 from peer.storage.staging import allocated_bytes
 from peer.sync.receive.job import UpdateJob, Work
@@ -28,7 +28,24 @@ def paths_to_ask_about(
     Raises `ShortageError` if that is all of a share that has yet to arrive.
     """
     copy, needs, room = job.copy, _needs(job, plan), space.room(job.copy.storage_root)
-    taken = {step.path for step in plan.puts if step.source or _is_edit(step, room)}
+    # Small arrivals need no question. What was asked about stays so, or each retry would take another slice.
+    asked = {path for path, issue in (copy.issues | job.left_out).items() if issue.code == "no-space"}
+
+    def beyond_allowance(sizes: Mapping[str, int]) -> dict[str, int]:
+        allowed_bytes, beyond = room.negligible_bytes - (claimed_bytes if copy.base is None else 0), {}
+        for path, size_bytes in sorted(sizes.items(), key=lambda item: item[::-1]):
+            if size_bytes <= 0 or (size_bytes <= allowed_bytes and not covering_path(path, asked)):
+                allowed_bytes -= max(0, size_bytes)
+            else:
+                beyond[path] = size_bytes
+        return beyond
+
+    growth = {
+        step.path: step.new.size_bytes - step.old.signature.size_bytes
+        for step in plan.puts
+        if step.new and step.old and not step.old.is_folder
+    }
+    taken = {step.path for step in plan.puts if step.source} | (growth.keys() - beyond_allowance(growth))
     kept = {path for path in needs if covering_path(path, copy.kept_paths)}
     if kept and claimed_bytes + sum(map(needs.__getitem__, kept | taken)) <= space.consented_bytes(
         copy.storage_root
@@ -40,25 +57,10 @@ def paths_to_ask_about(
     sizes = _by_new_directory(plan, {path: needs[path] for path in needs.keys() - taken}, set(opened))
     if claimed_bytes + needs.total() <= room.unasked_bytes:
         return {}
-    # Small arrivals need no question. What was asked about stays so, or each retry would take another slice.
-    asked = {path for path, issue in (copy.issues | job.left_out).items() if issue.code == "no-space"}
-    allowed_bytes = room.negligible_bytes
-    waiting = {}
-    for path, size_bytes in sorted(sizes.items(), key=lambda item: item[::-1]):
-        if size_bytes <= allowed_bytes and not covering_path(path, asked):
-            allowed_bytes -= size_bytes
-        else:
-            waiting[path] = PathIssue("no-space", NO_SPACE, size_bytes)
+    waiting = {path: PathIssue("no-space", NO_SPACE, size) for path, size in beyond_allowance(sizes).items()}
     if copy.top in waiting:
         raise ShortageError(NO_SPACE, "no-space", sizes[copy.top])
     return waiting
-
-
-def _is_edit(step: PathStep, room: Room) -> bool:
-    """Whether a step replaces a file, with one that is not much larger."""
-    if step.old is None or step.old.is_folder or step.new is None:
-        return False
-    return step.new.size_bytes - step.old.signature.size_bytes <= room.negligible_bytes
 
 
 def _by_new_directory(plan: Plan, needs: Mapping[str, int], opened: set[str]) -> Counter[str]:

@@ -5,15 +5,25 @@
 
 import { html, useState } from "/preact.js";
 import { callAction } from "/api.js";
-import { Dialog, ErrorNote, Icon, SafeName, iconOf, showDialog, showToast, useAction } from "/components.js";
+import {
+  Dialog,
+  ErrorNote,
+  Icon,
+  SafeName,
+  iconOf,
+  showDialog,
+  showPrompt,
+  showToast,
+  useAction,
+} from "/components.js";
 import { formatList, formatSize, pathOfPattern, pluralize } from "/format.js";
-import { confirmPublishing } from "/publishing.js";
+import { PathList, confirmPublishing } from "/publishing.js";
 import { useQuery } from "/queries.js";
 import { canWrite } from "/roles.js";
 import { FilePicker } from "/sharing.js";
 
 const ENTRIES_SHOWN = 500;
-const EXACT_PATTERN = /^\/(?:\\.|[^\\*?[\]\s])+(?<!\/)$/s;
+const EXACT_PATTERN = /^\/(?:\\.|[^\\*?[\] ])+(?<!\/)$/s;
 
 export const SYNC_EFFECTS = {
   "two-way": "Changes sync both ways.",
@@ -101,12 +111,24 @@ export function SelectionDialog({ folder, files, waiting, onClose }) {
   const [busy, error, run] = useAction();
   const patterns = [...folder.include, ...folder.exclude.filter((pattern) => !EXACT_PATTERN.test(pattern))];
   const apply = async () => {
-    const unpublished = await callAction("sync.select", {
+    const request = {
       shared: targetOf(folder),
       path: folder.folder,
       add: before.filter((path) => !deselected.includes(path)),
       remove: deselected.filter((path) => !saved.includes(path)),
+    };
+    const unpublished = await callAction("sync.select", request).catch(async (refusal) => {
+      if (refusal.code !== "would-share") {
+        throw refusal;
+      }
+      const note = html`<p>Everyone in ${folder.group} gets the files that you have there, such as:</p>
+        <${PathList} label="Files to share" paths=${refusal.details}/>`;
+      const shares = await showPrompt({ title: "Share your own files?", yes: "Share", note });
+      return shares && callAction("sync.select", { ...request, share: true });
     });
+    if (!unpublished) {
+      return;
+    }
     showToast(
       unpublished.length
         ? `Files that are not shared yet stay in ${formatList(unpublished)}.`

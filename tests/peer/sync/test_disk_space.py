@@ -238,23 +238,36 @@ async def test_keeping_shares_local_files_only_on_request(team: Team, name: str)
     await team.ben.sync.wait()
     await team.ben.sync.free(team.bens / name)
     assert read(team.bens).keys() == {"notes"}
-    write(team.bens, {f"{name}/diary\u3000": "private"})
+    write(team.bens, {f"{name}/diary\u3000": "private", f"{name}/a/.DS_Store": "ignored"})
+    await fails("would-share", team.ben.sync.select("boats/work", team.bens, add=[name]))
     error = await fails("would-share", team.ben.sync.keep(team.bens / name))
     assert list(error.details) == [f"{team.bens}/{name}/diary\u3000"]
     await team.ben.sync.keep(team.bens / name / "a")
     await team.ben.sync.keep(team.bens)
     write(team.bens, notes="last")
     await arrives(team.anas / "notes", "last")
-    assert len(read(team.anas)) == 3 and len(read(team.bens)) == 4
+    assert len(read(team.anas)) == 3 and len(read(team.bens)) == 5
     await team.ben.sync.keep(team.bens / name / "diary\u3000", share=True)
     await arrives(team.anas / name / "diary\u3000", "private")
 
 
-async def test_keeping_notices_local_files_in_another_spelling(team: Team) -> None:
-    await team.start({"café/1": "1", "notes": "2"}, exclude=["/café"])
+@pytest.mark.parametrize("own", ["cafe\u0301/diary", "cfg.conflict-ben-2027-01-01.ini"])
+async def test_keeping_notices_local_files_in_another_spelling(team: Team, own: str) -> None:
+    await team.start({"café/1": "1", "cfg.ini": "2", "notes": "3"}, exclude=["/café", "/cfg.ini"])
     await team.ben.sync.wait()
-    write(team.bens, {unicodedata.normalize("NFD", "café/diary"): "private"})
+    write(team.bens, {own: "private"})
     await fails("would-share", team.ben.sync.keep(team.bens))
+
+
+@needs_root
+async def test_many_growing_files_do_not_fill_the_disk(team: Team, disk: Path) -> None:
+    await team.start({f"{number}": "small" for number in range(100)})
+    await team.ben.sync.wait()
+    await team.ana.sync.pause("boats/work")
+    write(team.anas, {f"{number}": os.urandom(180_000) for number in range(100)})
+    await team.ana.sync.resume("boats/work")
+    await team.ben.until_sync(lambda report: any(asked.count > 90 for asked in report.questions))
+    assert shutil.disk_usage(disk).free > 15 * MIB
 
 
 @needs_root

@@ -42,7 +42,7 @@ async def test_changes_in_an_excluded_part_of_the_share_are_listed_until_they_ar
 
     (bens / "brief").rename(bens / "raw/brief")
     await ben.until_sync(lambda report: [issue.code for issue in report.conflicts] == ["held-move"])
-    await ben.sync.select(SHARE, bens, add=["raw"])
+    await ben.sync.select(SHARE, bens, add=["raw"], share=True)
     await until(lambda: read(anas) == {"raw/brief": b"1", "raw/a": b"1", "raw/deep/b": b"2"})
     await until_unpublished(ben, bens)
 

@@ -73,7 +73,7 @@ async def test_deselecting_deletes_only_published_files_and_only_here(
     await ben.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
     await fails("last-copy", ana.sync.select("boats/work", anas, remove=["raw"]))
 
-    await ben.sync.select(*folder, add=[path])
+    await ben.sync.select(*folder, add=[path], share=True)
     await arrives(bens / "raw/take [1]", "one")
     expected = {"take [1]": b"one", "notes": b"none"} | edits
     await until(lambda: read(bens / "raw") == expected)

@@ -115,6 +115,14 @@ async def test_select_pause_and_resolve_conflicts(
     await page.get_by_text("Files that are not shared yet stay in").wait_for()
     assert (bens / "raw video/draft.mov").exists()
 
+    # Selecting it again asks first.
+    await click(page, "Resume", "Choose files…")
+    await dialog.get_by_role("checkbox", name="raw video").check()
+    await click(page, "Apply")
+    await page.get_by_label("Files to share").get_by_text("draft.mov").wait_for()
+    await click(page.get_by_role("dialog", name="Share your own files?"), "Share")
+    await arrives(anas / "raw video/draft.mov", "unpublished")
+
 
 async def test_answer_questions_and_change_files(
     devices: Devices, browser: Browser, home_folder: Path
