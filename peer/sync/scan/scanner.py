@@ -398,10 +398,15 @@ class Scanner:
                 await scan_top_level(folder)
         # Pause for a multiple of the scan's duration, which bounds the load that a large folder causes.
         scan_seconds = time.monotonic() - started_at
-        seconds = self._timings.rescan_pause_factor * scan_seconds
-        if any(map(self._watches.problem, copies)):
-            seconds = min(seconds, scan_seconds / UNWATCHED_SCAN_SHARE_MAX - self._timings.rescan_seconds)
-        await asyncio.sleep(min(seconds, PAUSE_SECONDS_MAX - self._timings.rescan_seconds))
+        interval_seconds = self._timings.rescan_seconds
+        pause_seconds = min(
+            self._timings.rescan_pause_factor * scan_seconds, PAUSE_SECONDS_MAX - interval_seconds
+        )
+        paused_at = time.monotonic()
+        while (paused_seconds := time.monotonic() - paused_at) < pause_seconds:
+            if any(map(self._watches.problem, copies)):  # A watch may also fail during the pause.
+                pause_seconds = min(pause_seconds, scan_seconds / UNWATCHED_SCAN_SHARE_MAX - interval_seconds)
+            await asyncio.sleep(min(pause_seconds - paused_seconds, interval_seconds))
 
 
 def _allows_partial_scan(live: LiveCopy, paths: Collection[str]) -> bool:
