@@ -317,7 +317,7 @@ async def test_concurrent_downloads_do_not_count_on_the_same_free_space(
         await mal.publish(name, Manifest.of("folder", files))
     downloads = ben.internals.engine.downloads.active
 
-    with disk_space(total_bytes=20 * MIB, free_bytes=MIB + 1_500_000, below=crew):
+    with disk_space(total_bytes=20 * MIB, free_bytes=4 * MIB + 1_500_000, below=crew):
         await ben.sync.add("boats", crew, mode="receive-only")
         await ben.until_sync(lambda report: [asked.count for asked in report.questions] == [1])
         await until(lambda: [download.has_begun for download in downloads] == [True])
