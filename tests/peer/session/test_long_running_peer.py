@@ -7,9 +7,10 @@ import gc
 import os
 import time
 from concurrent.futures import ThreadPoolExecutor
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -108,20 +109,19 @@ async def test_a_share_is_seeded_again_when_its_disk_is_back(devices: Devices, t
 async def test_a_slow_scan_is_followed_by_a_longer_pause(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    sleep = Mock(wraps=asyncio.sleep)
-
-    compare = Comparison.run
+    compare, starts = Comparison.run, []
 
     def slowly(comparison: Comparison) -> Observation:
+        starts.append(time.monotonic())
         time.sleep(0.1)  # This simulates a disk that wakes from standby.
         return compare(comparison)
 
     monkeypatch.setattr(Comparison, "run", slowly)
-    monkeypatch.setattr("peer.sync.scan.scanner.asyncio", Mock(wraps=asyncio, sleep=sleep))
-    ada = await devices.add("ada", timings=fast(rescan_seconds=0.02, rescan_pause_factor=150))
+    ada = await devices.add("ada", timings=fast(rescan_seconds=0.02, rescan_pause_factor=10))
     (tmp_path / "hull.bin").write_bytes(b"hull")
     await ada.share(tmp_path / "hull.bin", "boats")
-    await until(lambda: any(call.args[0] >= 1.0 for call in sleep.call_args_list))
+    starts.clear()
+    await until(lambda: any(later - earlier >= 1.0 for earlier, later in pairwise(starts)))
 
 
 @pytest.mark.long

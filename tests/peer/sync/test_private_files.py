@@ -10,7 +10,7 @@ import pytest
 
 from testkit.access_rules import mode_of, rules_of, set_acl
 from testkit.files import arrives, write
-from testkit.peers.devices import Device, Devices
+from testkit.peers.devices import Device, Devices, fast
 from testkit.peers.synced_notes import SHARE, directory_of, edit, start_syncing, until_current
 from testkit.waiting import until
 
@@ -125,6 +125,6 @@ async def test_a_directory_stays_closed_if_an_edit_in_it_follows_its_rename(devi
     write(anas, {"hr/list": "edited"})
     (bens / "hr").rename(bens / "people")
     await edit(ben, last="last")
-    await ana.start()
+    await ana.start(timings=fast(unavailable_seconds=30))  # It must not skip the head.
     await arrives(bens / "people/list", "edited")
     assert modes(anas, "people") == "700"
