@@ -28,6 +28,7 @@ from peer.download.queue import DownloadQueue
 from peer.download.readings import Readings
 from peer.download.space import DiskSpace
 from peer.errors import as_sentence, cannot_listen_error, not_signed_in_error
+from peer.home.ballast import keep_ballast
 from peer.home.home import Home
 from peer.home.identity import Identity
 from peer.home.records import ShareKey, WorkingCopy
@@ -267,6 +268,8 @@ class Engine:
         await self.offers.load()
         await self.pending_edits.start()
         await self.sync.watch(self.timings.first_scan_wait_seconds)
+        if self.sync.copies.all_folders():
+            await asyncio.to_thread(keep_ballast, self.home.folder)
         self.tasks.supervise("the cleanup of unused data", self.cleaner.run)
         self.tasks.supervise("the upkeep of the history store", self.cleaner.keep_absorbing)
         self.tasks.supervise("the cleanup of streaming reads", self.readings.run_cleanup)

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from state_machine.schema.names import ANY_KEY
 from testkit.files import arrives, mounted_disk, read, write
 from testkit.peers.devices import Device, Devices, fails, fast
 from testkit.waiting import eventually, until
@@ -190,6 +191,37 @@ async def test_a_mirror_keeps_its_whole_version_and_reports_the_failure(team: Te
     await team.ben.sync.free(team.bens / "weights")
     await arrives(team.bens / "config", "2")
     await fails("no-space", team.ben.sync.keep(team.bens / "weights"))
+
+
+@needs_root
+async def test_a_folder_of_an_access_key_asks_nothing_while_its_files_fit(
+    team: Team, devices: Devices, disk: Path
+) -> None:
+    await team.ana.share(write(team.anas, weights=megabytes(17)), "boats")
+    key = await team.ana.call(lambda client: client.keys.create("boats", "fleet"))
+    server = await devices.sign_in(ANY_KEY, str(key.key), home=devices.directory / "server")
+    await server.sync.add("boats/work", team.bens, mode="receive-only")
+    await server.sync.wait()
+    assert read(team.bens) == read(team.anas)
+
+
+async def test_a_home_without_ballast_gets_it_at_the_next_start(team: Team) -> None:
+    await team.start({"notes": "1"})
+    (team.ben.home / "ballast").unlink()
+    await team.ben.restart()
+    assert (team.ben.home / "ballast").exists()
+
+
+async def test_after_a_read_has_given_up_the_next_one_does_not_wait_in_full(
+    team: Team, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("peer.download.readings.REPEATED_WAIT_SECONDS", 0.1)
+    await team.ana.share(write(team.anas, first=megabytes(1), second=megabytes(1)), "boats")
+    await team.ben.file_paths("boats/work")
+    await team.ana.stop()
+    for name, seconds in (("first", 0.5), ("second", 3600)):
+        monkeypatch.setattr(team.ben.internals.engine.agent, "timings", fast(give_up_seconds=seconds))
+        await fails("no-peers", team.ben.files.read_bytes(f"boats/work/{name}"))
 
 
 @needs_root
