@@ -277,7 +277,12 @@ def test_a_device_joins_a_folder_that_is_larger_than_its_disk(deployment: Deploy
         wait_until(lambda: not process.is_alive, TIMEOUT_SECONDS, "the end of the mount")
 
 
-WRITE_TABLE = "import polars, sys; polars.DataFrame({'n': range(2_000_000)}).write_parquet(sys.argv[1])"
+WRITE_DATA = """
+import sys, huggingface_hub, polars
+wanted = ["config.json", "tokenizer*.json", "model.safetensors"]
+huggingface_hub.snapshot_download("sentence-transformers/all-MiniLM-L6-v2", local_dir=f"{sys.argv[1]}/model", allow_patterns=wanted)
+polars.DataFrame({"n": range(2_000_000)}).write_parquet(f"{sys.argv[1]}/table.parquet")
+"""
 READ_WITH_LIBRARIES = """
 import sys, duckdb, polars, transformers
 table, model = f"{sys.argv[1]}/table.parquet", f"{sys.argv[1]}/model"
@@ -308,11 +313,7 @@ def test_real_programs_read_through_a_mount(
     )
     python, ana, ben = tmp_path / "env/bin/python", deployment.owner, deployment.add_member("ben")
     data = ana.folder / "data"
-    wanted = ["config.json", "tokenizer*.json", "model.safetensors"]
-    pytest.importorskip("huggingface_hub").snapshot_download(
-        "sentence-transformers/all-MiniLM-L6-v2", local_dir=data / "model", allow_patterns=wanted
-    )
-    run(python, "-c", WRITE_TABLE, data / "table.parquet")
+    run(python, "-c", WRITE_DATA, data)
     run("ffmpeg", "-v", "error", "-f", "lavfi", "-i", "testsrc=duration=20", data / "clip.mp4")
     ana.share(data)
     directory, _ = mount(ben, "crew/data", "data")

@@ -221,7 +221,8 @@ async def test_after_a_read_has_given_up_the_next_one_does_not_wait_in_full(
     await team.ana.stop()
     for name, seconds in (("first", 0.5), ("second", 3600)):
         monkeypatch.setattr(team.ben.internals.engine.agent, "timings", fast(give_up_seconds=seconds))
-        await fails("no-peers", team.ben.files.read_bytes(f"boats/work/{name}"))
+        entry = await team.ben.files.stat(f"boats/work/{name}")
+        await fails("no-peers", team.ben.files.read_bytes(entry))
 
 
 @needs_root
