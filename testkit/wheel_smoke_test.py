@@ -45,7 +45,8 @@ for file in files("trimaran"):
 """
 # These modules import an extra's dependency at the top.
 NEED_EXTRAS = ("trimaran.filesystem", "peer.send_links.lan")
-SCRIPTS = ("peer.torrent.session",)  # These run in an environment of their own.
+# The first runs in an environment of its own. The others need the extra `mount`, which no environment here has.
+NEVER_IMPORTED = ("peer.torrent.session", "trimaran_cli.mount.operations", "trimaran_cli.mount.session")
 
 # Python runs this line of a `.pth` file in every process. Without it, the periodic scan would hide a broken watcher.
 DISABLE_PERIODIC_SCAN = "import peer.settings as s; s.DEFAULT_TIMINGS = s.Timings(rescan_seconds=86400)\n"
@@ -100,7 +101,7 @@ def smoke_test(wheel: Path, python: str, folder: Path, *, at_lower_bounds: bool)
     programs = folder / "venv/bin"
     pins = _lower_bounds() if at_lower_bounds else []
     _run(programs / "python", "-m", "pip", "install", "--quiet", wheel, *pins, cwd=folder)
-    skipped_modules = SCRIPTS if at_lower_bounds else (*SCRIPTS, *NEED_EXTRAS)
+    skipped_modules = NEVER_IMPORTED if at_lower_bounds else (*NEVER_IMPORTED, *NEED_EXTRAS)
     _run(programs / "python", "-W", "error", "-c", IMPORT_ALL_MODULES, *skipped_modules, cwd=folder)
     _check_demo(programs / "trimaran", folder)
 
