@@ -140,6 +140,7 @@ def test_rotated_keys_neither_fail_nor_displace_the_members(months: int) -> None
     assert len(share.history) == 1 + months + limits.KEY_HISTORY_PER_FILE_MAX
 
 
+@pytest.mark.ci_cases("flood_automatically-35")
 @pytest.mark.parametrize("days", DAYS)
 @pytest.mark.parametrize("flood", [flood_by_hand, flood_automatically, flood_in_exchange, flood_and_skip])
 def test_a_thief_evicts_nothing_protected_and_a_new_key_works(

@@ -24,7 +24,7 @@ LATEST_RELEASE = SUPPORTED_RELEASES[-1]
 
 
 # In these two cases, each kind of process talks to each kind of the other release.
-@pytest.mark.ci_cases(f"{LATEST_RELEASE}-servers-peers first", f"{LATEST_RELEASE}-laptop-trackers first")
+@pytest.mark.ci_cases(f"{LATEST_RELEASE}-laptop-trackers first")
 @pytest.mark.parametrize("trackers_first", [True, False], ids=["trackers first", "peers first"])
 @pytest.mark.parametrize("has_servers", [True, False], ids=["servers", "laptop"])
 def test_the_team_works_in_every_mixed_state(

@@ -25,7 +25,7 @@ from testkit.network_namespaces import Unavailable
 from testkit.processes import wait_until
 from testkit.wine import Windows, build_installer, running_windows
 
-pytestmark = pytest.mark.timeout(1200)
+pytestmark = [pytest.mark.long, pytest.mark.timeout(1200)]
 WAIT_SECONDS = 300
 INSTALLED_NAMES = {"bin", "licenses", "python", "uninstall.exe"}
 
@@ -161,7 +161,6 @@ os.unlink('doc5.txt'); os.rename('sub', 'moved')
     until_equal(anas, wins)
 
 
-@pytest.mark.long
 def test_an_open_file_is_named_and_blocks_no_other(team: Team) -> None:
     anas, wins = team.synced("office", {"open.doc": "first", "other.doc": "first"})
     with team.holding_open(wins / "open.doc"):
@@ -220,7 +219,6 @@ def test_no_received_name_leaves_its_folder_and_none_is_deleted(team: Team, tmp_
     win.answer("sync", "remove", "..\\group")
 
 
-@pytest.mark.long
 def test_paths_and_patterns_can_be_written_as_on_windows(team: Team) -> None:
     win, private = team.win, ["x.log", "priv/pay.txt", "raw/big.bin", "my pay", "Desktop.ini", "~WRL0001.tmp"]
     folder = write(win.profile / "My Docs", {name: name for name in [*private, "a.jpg", "b.jpg"]})
@@ -246,7 +244,6 @@ def test_paths_and_patterns_can_be_written_as_on_windows(team: Team) -> None:
         assert result.returncode > 1 and reason in result.stderr, result.stderr
 
 
-@pytest.mark.long
 def test_thousands_of_connections_do_not_end_the_daemon(team: Team) -> None:
     pid = (team.win.home / "lock").read_text()
     program = """
@@ -330,7 +327,6 @@ def test_the_windows_layer_respects_reparse_points_that_wine_lacks(team: Team) -
     team.win.python(Path(__file__).with_name("reparse_points.py").read_text())
 
 
-@pytest.mark.long
 def test_a_kill_during_a_download_and_during_an_update_loses_nothing(team: Team, tmp_path: Path) -> None:
     ana, win = team.ana, team.win
     big = random_file(tmp_path / "big.bin", 24 << 20)
@@ -361,7 +357,6 @@ def test_a_kill_during_a_download_and_during_an_update_loses_nothing(team: Team,
     assert read(anas) == {name: text.encode() for name, text in new.items()}
 
 
-@pytest.mark.long
 def test_two_thousand_files_and_long_paths_sync_both_ways(team: Team) -> None:
     files = {f"{number % 40}/{number}.txt": f"text {number}" for number in range(2000)}
     anas, wins = team.synced("many", files | {"/".join(["long name " * 9 + "x"] * 6): "deep"})
@@ -371,7 +366,6 @@ def test_two_thousand_files_and_long_paths_sync_both_ways(team: Team) -> None:
     assert len(read(anas)) == 2001
 
 
-@pytest.mark.long
 async def test_a_team_starts_on_windows_in_the_web_ui(team: Team, tmp_path: Path) -> None:
     win = team.win
     founder = ("--home", "founder")
@@ -409,7 +403,6 @@ print(winreg.EnumValue(winreg.OpenKey(winreg.HKEY_CURRENT_USER, RUN_KEY), 0)[1])
     assert "Traceback" not in (win.profile / "founder/peer.log").read_text()
 
 
-@pytest.mark.long
 def test_the_menu_works_and_other_features_have_a_clear_error(team: Team) -> None:
     for command in (
         "demo",
@@ -424,7 +417,6 @@ def test_the_menu_works_and_other_features_have_a_clear_error(team: Team) -> Non
     assert team.win.answer("report", "--output", "report.txt")
 
 
-@pytest.mark.long
 def test_an_upgrade_that_cannot_move_the_old_program_starts_it_again(team: Team) -> None:
     win = team.win
     anas, wins = team.synced("in-use", {"file": "first"})
@@ -440,7 +432,6 @@ def test_an_upgrade_that_cannot_move_the_old_program_starts_it_again(team: Team)
     until_equal(anas, wins)  # No command has run since.
 
 
-@pytest.mark.long
 def test_an_interrupted_upgrade_keeps_the_old_program_and_can_be_repeated(team: Team) -> None:
     win = team.win
     win.answer("start")
@@ -460,7 +451,6 @@ def test_an_interrupted_upgrade_keeps_the_old_program_and_can_be_repeated(team: 
     win.answer("group", "list")
 
 
-@pytest.mark.long
 def test_the_installer_upgrades_a_running_device_and_uninstalls_only_the_program(team: Team) -> None:
     win = team.win
     anas, wins = team.synced("kept", {"file": "first"})

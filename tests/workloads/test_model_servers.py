@@ -107,6 +107,7 @@ def test_sha256sum_checks_what_get_prints(deployment: Deployment, tmp_path: Path
     assert checked.splitlines() == ["out/model/a folder/é\u00a0.txt: OK", "out/model/weights: OK"]
 
 
+@pytest.mark.long
 def test_a_cache_keeps_the_models_of_two_clusters_apart(tmp_path: Path) -> None:
     keys, cache = {}, {"TRIMARAN_CACHE_DIR": str(tmp_path / "cache")}
     try:

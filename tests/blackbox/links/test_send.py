@@ -19,6 +19,7 @@ from testkit.torrents import private_dht
 from trimaran.bencoding import bdecode
 
 
+@pytest.mark.ci_cases("2-dht")
 @pytest.mark.parametrize("way", ["address", "lan", "dht"])
 @pytest.mark.parametrize("recipients", [2, pytest.param(8, marks=pytest.mark.long)])
 def test_recipients_get_a_folder_after_the_sender_leaves(way: str, recipients: int, tmp_path: Path) -> None:

@@ -494,12 +494,7 @@ def a_members_windows_cannot_store_a_name(internet: Internet) -> Iterator[list[S
     (team.anas_folder / "why?").rename(team.anas_folder / "why")
 
 
-@pytest.mark.ci_cases(
-    "the_trackers_laptop_is_in_a_cafe",
-    "the_only_tracker_is_stopped",
-    "the_router_is_behind_carrier_grade_nat",
-    "a_new_server_cannot_be_reached_at_its_raft_address",
-)
+@pytest.mark.ci_cases("the_only_tracker_is_stopped", "the_router_is_behind_carrier_grade_nat")
 @pytest.mark.parametrize("name", FAULTS)
 def test_status_names_the_cause_until_it_ends(internet: Internet, name: str) -> None:
     with FAULTS[name](internet) as expected:

@@ -90,6 +90,7 @@ async def test_two_homes_behind_upnp_routers_edit_one_folder(internet: Internet)
         assert "Traceback" not in (internet.folder / "ana" / DAEMON_LOG).read_text()
 
 
+@pytest.mark.long
 async def test_the_switch_says_that_a_router_has_opened_no_port(internet: Internet) -> None:
     async with at_home(internet, "ana", internet.router()) as (anas, _):
         await start_team(anas, "ana", "crew")

@@ -130,6 +130,7 @@ def check_sync_without_the_laptop(laptop: Person, first: Person, second: Person)
     )
 
 
+@pytest.mark.long
 def test_the_tracker_moves_to_a_server_behind_one_to_one_nat(internet: Internet) -> None:
     ana, ben = laptop_with_a_remote_member(internet)
     cloud = internet.router(subnet="172.31.0")

@@ -89,6 +89,7 @@ class Cluster:
             self.advance(0.2)
 
 
+@pytest.mark.ci_cases("inf-3")
 @pytest.mark.parametrize("size", [3, 5])
 @pytest.mark.parametrize("delay_seconds", [FROZEN, 7.0])
 def test_a_leader_with_a_stalled_disk_hands_over_once(size: int, delay_seconds: float) -> None:
@@ -184,6 +185,7 @@ def test_heartbeats_do_not_accumulate_on_a_stalled_follower() -> None:
     assert len(waiting) == before
 
 
+@pytest.mark.ci_cases("4.95")
 @pytest.mark.parametrize("delay_seconds", [1.3, 4.95, 7.0, 15.0])
 def test_equally_slow_disks_cause_no_election_and_none_counts_as_stalled(delay_seconds: float) -> None:
     cluster = Cluster()

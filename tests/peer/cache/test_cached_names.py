@@ -113,6 +113,7 @@ async def test_a_name_with_an_at_sign_is_a_share(
             assert await cached(ben, f"boats/{name}") == await cached(ben, f"boats/{name}@1")
 
 
+@pytest.mark.ci_cases("withdrawal while stopped")
 @pytest.mark.parametrize("end", ["withdrawal", "withdrawal while stopped", "deletion", "read-only cache"])
 async def test_a_version_that_is_known_to_be_gone_is_refused(
     ana: Device, ben: Device, monkeypatch: pytest.MonkeyPatch, end: str

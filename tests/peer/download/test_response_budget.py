@@ -41,8 +41,8 @@ async def publish_large_pieces(mal: FakeSeeder, name: str) -> None:
     await mal.publish(name, Manifest.of("folder", files))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("publish", [publish_missing_pages, publish_large_pieces])
-@pytest.mark.ci_cases("publish_large_pieces")
 async def test_responses_that_never_arrive_take_bounded_memory(
     devices: Devices,
     tmp_path: Path,

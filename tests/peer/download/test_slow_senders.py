@@ -32,6 +32,7 @@ def opened(monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
     return counts
 
 
+@pytest.mark.ci_cases("get")
 @pytest.mark.parametrize("reader", ["get", "cached_path", "scattered get"])
 async def test_tiny_files_arrive_and_are_read_once(
     devices: Devices,

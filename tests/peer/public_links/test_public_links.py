@@ -609,6 +609,7 @@ def is_newer(version: int, history: list[FileView]) -> bool:
     return history[-1].version > version
 
 
+@pytest.mark.ci_cases("site/quote-ben")
 @pytest.mark.parametrize(
     ("shared", "editor"), [("site/quote", "ana"), ("site/quote", "ben"), ("site", "ben")]
 )

@@ -129,6 +129,7 @@ async def test_a_path_without_a_version_is_rejected_with_the_right_form(crew: Cr
         assert error.hint.endswith(f"boats/{suggested}")
 
 
+@pytest.mark.ci_cases("a restart")
 @pytest.mark.parametrize("then", ["nothing", "a restart", "a rename", "the request arrives"])
 async def test_a_version_is_offered_although_its_command_was_cut_off(
     crew: Crew, monkeypatch: pytest.MonkeyPatch, then: str

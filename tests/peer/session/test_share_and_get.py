@@ -96,6 +96,7 @@ async def test_an_empty_file_and_an_empty_folder_are_downloaded(devices: Devices
     assert list((tmp_path / "there/hollow").iterdir()) == []
 
 
+@pytest.mark.long
 async def test_thousands_of_small_files_are_downloaded(devices: Devices, tmp_path: Path) -> None:
     root = tmp_path / "many"
     for number in range(3000):

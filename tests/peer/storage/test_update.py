@@ -73,6 +73,7 @@ def is_killed_in_update(ben: Receiver, content: Content, policy: Policy, number:
     return True
 
 
+@pytest.mark.ci_cases("merge-exchange")
 @pytest.mark.parametrize(
     ("policy", "renames"),
     [(Policy.MERGE, "exchange"), (Policy.REPLACE, "exchange"), (Policy.MERGE, "no flags")],
@@ -181,6 +182,7 @@ def test_files_that_were_dropped_before_a_kill_return_with_the_next_version(
             break
 
 
+@pytest.mark.ci_cases("exchange")
 def test_a_new_folder_appears_complete_or_not_at_all(tmp_path: Path, renames: str) -> None:
     for number, ben in receivers(tmp_path, {}, {}):
         is_killed = is_killed_in_update(ben, NEW, Policy.ADD, number)
@@ -211,6 +213,7 @@ def test_a_kill_during_the_recovery_loses_nothing(tmp_path: Path) -> None:
         assert (ben.content(), ben.trashed(), ben.fetched_bytes) == ({"": b"new"}, [b"old"], 3), number
 
 
+@pytest.mark.ci_cases("exchange")
 def test_a_full_disk_at_any_call_loses_nothing(tmp_path: Path, renames: str) -> None:
     before, after = {**OLD, **MINE}, expected(Policy.REPLACE)
     for number, ben in receivers(tmp_path, OLD, MINE):
@@ -241,6 +244,7 @@ def save_by_rename(path: Path) -> None:
 
 
 # CI covers each name with each way to save, with each policy, and with both kinds of rename.
+@pytest.mark.ci_cases("exchange-changed-save_in_place-merge", "exchange-changed-save_by_rename-replace")
 @pytest.mark.parametrize(
     ("save", "policy"),
     [

@@ -56,6 +56,7 @@ async def team(devices: Devices, tmp_path: Path) -> Team:
     return team
 
 
+@pytest.mark.ci_cases("ben-other")
 @pytest.mark.parametrize("rule", [pytest.param("other", marks=pytest.mark.smoke), "/other/*"])
 @pytest.mark.parametrize("remover", ["ana", "ben"])
 async def test_a_path_that_was_deleted_while_ignored_is_downloaded_again(
@@ -84,6 +85,7 @@ async def test_a_deleted_directory_stays_deleted_when_its_lock_file_goes(team: T
     await until(lambda: not (team.bens / "other").exists())
 
 
+@pytest.mark.ci_cases("restored-two-way", "added-receive-only")
 @pytest.mark.parametrize("mode", ["two-way", "receive-only"])
 @pytest.mark.parametrize("how", ["restored", "added"])
 async def test_an_old_copy_of_the_folder_catches_up(
@@ -129,6 +131,7 @@ async def test_a_slow_mass_deletion_asks_and_can_be_undone(team: Team) -> None:
     await team.agree_on(FILES)
 
 
+@pytest.mark.ci_cases("restore")
 @pytest.mark.parametrize("answer", ["restore", "revert", "delete"])
 async def test_a_backup_that_is_mirrored_over_the_folder_is_one_question(team: Team, answer: Answer) -> None:
     backup = shutil.copytree(team.bens, team.bens.with_name("backup"), ignore=shutil.ignore_patterns(".*"))
@@ -264,6 +267,7 @@ def large(name: str, kibibytes: int) -> dict[str, str]:
     return {name: name.ljust(kibibytes << 10)}
 
 
+@pytest.mark.ci_cases("one by one")
 @pytest.mark.usefixtures("kibibytes_are_large")
 @pytest.mark.parametrize("how", ["deleted", "emptied", "one by one"])
 async def test_a_few_large_files_count_as_lost(team: Team, how: str) -> None:
@@ -282,6 +286,7 @@ async def test_a_few_large_files_count_as_lost(team: Team, how: str) -> None:
     await team.agree_on(FILES | videos)
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("kibibytes_are_large")
 async def test_rotated_checkpoints_cause_neither_a_question_nor_a_notice(team: Team) -> None:
     async def agree_on(*checkpoints: dict[str, str]) -> None:
@@ -312,6 +317,7 @@ async def test_rotated_checkpoints_cause_neither_a_question_nor_a_notice(team: T
     await agree_on(fourth)
 
 
+@pytest.mark.long
 async def test_a_checkout_and_an_inbox_ask_nothing(team: Team) -> None:
     for branch in (dict.fromkeys(FILES, "another branch"), FILES):
         write(team.bens, branch)

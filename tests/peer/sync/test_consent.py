@@ -85,6 +85,7 @@ async def team(devices: Devices, tmp_path: Path) -> Team:
 # --- `sync add` ---
 
 
+@pytest.mark.ci_cases("stopped", "download")
 @pytest.mark.parametrize(
     "before",
     [
@@ -194,6 +195,7 @@ async def test_repeating_sync_add_does_not_bring_back_a_deleted_share(team: Team
 # --- Readmission and promotion ---
 
 
+@pytest.mark.ci_cases("missed the removal-share")
 @pytest.mark.parametrize(
     ("how", "answer"),
     [

@@ -265,6 +265,7 @@ async def test_space_releases_only_what_another_device_has(
     assert await team.ana.files.read_bytes(await team.ana.files.stat("boats/work@1/model")) == first
 
 
+@pytest.mark.ci_cases("raw")
 @pytest.mark.parametrize("name", ["raw", "café", "raw\u00a0", "x\u3000y"])
 async def test_keeping_shares_local_files_only_on_request(team: Team, name: str) -> None:
     await team.start({f"{name}/a/1": "1", f"{name}/b/2": "2", "notes": "3"})

@@ -304,6 +304,7 @@ FIRST_COMMANDS: dict[str, Callable[[Client], object]] = {
 }
 
 
+@pytest.mark.ci_cases("rm", "log")
 @pytest.mark.parametrize("command", FIRST_COMMANDS)
 async def test_a_command_on_the_history_can_be_the_first_in_a_group(
     devices: Devices, tmp_path: Path, command: str

@@ -99,6 +99,7 @@ async def test_empty_and_published_content_holds_no_other_file(devices: Devices,
     assert (await pair.bens_files())[".env.example"] == b"PORT="
 
 
+@pytest.mark.ci_cases("remove")
 @pytest.mark.parametrize("how", ["remove", "unshare", "move"])
 async def test_stopping_a_folder_answers_no_question(devices: Devices, tmp_path: Path, how: str) -> None:
     pair = await start(devices, tmp_path, {".env": "PASSWORD=1"})

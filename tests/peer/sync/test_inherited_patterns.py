@@ -56,6 +56,7 @@ async def test_a_group_folder_that_replaces_another(devices: Devices, docs: Path
     assert await published(ana, docs) == ["brief"]
 
 
+@pytest.mark.ci_cases("docs/diary")
 @pytest.mark.parametrize("pattern", ["docs/diary", "*/diary", "**/docs/diary", "docs/**/diary"])
 async def test_a_subdirectory_of_a_stopped_folder(devices: Devices, docs: Path, pattern: str) -> None:
     ana = await devices.add("ana")

@@ -156,6 +156,7 @@ async def members_of(device: Device) -> list[str]:
     return sorted(member.user for member in listed.members)
 
 
+@pytest.mark.ci_cases("offline-1")
 @pytest.mark.parametrize("devices", [1], indirect=True)
 @pytest.mark.parametrize("witness", ["online", "offline", "restarted"])
 async def test_a_removal_is_repeated_before_the_lost_changes_return(devices: Devices, witness: str) -> None:

@@ -149,6 +149,7 @@ async def test_a_purge_ends_the_public_links_to_it(ana: Device, shared: str) -> 
         assert [(await http.get(one.url)).status for one in (link, other)] == [404, 200]
 
 
+@pytest.mark.ci_cases("False-version", "True-purge")
 @pytest.mark.parametrize("how", ["version", "purge"])
 @pytest.mark.parametrize("is_head_again", [False, True])
 async def test_a_member_has_a_withdrawal_repeated_after_a_restore(

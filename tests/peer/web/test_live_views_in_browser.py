@@ -39,6 +39,7 @@ async def assert_fits_a_phone(page: Any) -> None:
     assert await page.locator("main").evaluate("(main) => main.scrollWidth <= main.clientWidth")
 
 
+@pytest.mark.long
 async def test_the_swarm_view_follows_the_loss_of_a_seeder(
     devices: Devices, browser: Browser, tmp_path: Path
 ) -> None:

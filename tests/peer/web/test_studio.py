@@ -235,8 +235,8 @@ def is_ready(person: Person, count: int) -> bool:
     return bool(person.answer("status")["trackers"] == {"answering": count, "all": count})
 
 
+@pytest.mark.long
 @pytest.mark.timeout(900)
-@pytest.mark.ci_cases("off")
 @pytest.mark.parametrize("laptop", ["on", "off"])
 async def test_a_removed_member_loses_control_of_the_cluster(
     browser: Browser, desktops: list[Desktop], tmp_path: Path, laptop: str

@@ -93,6 +93,7 @@ async def test_a_new_member_is_in_sync_after_three_clicks(browser: Browser, tmp_
             person.run("stop")
 
 
+@pytest.mark.long
 async def test_an_invite_is_found_in_a_pasted_mail(browser: Browser, tmp_path: Path) -> None:
     ana, ben = (
         Person(tmp_path / name, variables={"HOME": str(tmp_path / f"{name}.user"), "XDG_CONFIG_HOME": ""})

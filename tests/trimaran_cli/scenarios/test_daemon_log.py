@@ -121,7 +121,7 @@ def test_one_setting_shows_the_planners_steps_without_a_restart(team: Team) -> N
 
 
 # The short period has a retry of every request, and the long one also has the periodic scans.
-@pytest.mark.ci_cases("12")
+@pytest.mark.long
 @pytest.mark.parametrize("idle_seconds", [12, 150])
 def test_an_idle_daemon_logs_nothing_even_during_an_outage(team: Team, idle_seconds: int) -> None:
     ana, ben = team

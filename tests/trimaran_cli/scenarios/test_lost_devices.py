@@ -79,6 +79,7 @@ def test_an_own_device_that_was_already_removed(studio: list[Person]) -> None:
     assert laptop.rejection("device", "lost", "desktop")[0] == Exit.NOT_FOUND
 
 
+@pytest.mark.ci_cases("ben")
 @pytest.mark.parametrize("user", ["ana", "ben"])
 def test_a_failed_rotation_revokes_the_device_and_can_be_repeated(studio: list[Person], user: str) -> None:
     desktop, laptop, nas, spare, other = studio
