@@ -161,11 +161,11 @@ def _interleave_files(items: list[pytest.Item]) -> None:
     """Alternate between the files with the most tests and those with the fewest.
 
     The former mostly wait for timers, and the latter run many real processes, so a mix keeps the cores evenly busy.
-    Both kinds take long, and should not be left for the end.
+    Both kinds take long, and should not be left for the end. The upgrades take longest, so they come first.
     """
     paths = [path for path, _ in Counter(item.path for item in items).most_common()]
     ranks = {path: min(index, len(paths) - index) for index, path in enumerate(paths)}
-    items.sort(key=lambda item: ranks[item.path])
+    items.sort(key=lambda item: (not _is_in(item.path, {"upgrade"}), ranks[item.path]))
 
 
 def pytest_collection_finish() -> None:

@@ -86,6 +86,15 @@ class Observation(Struct):
         )
         return deleted.intersection(with_ancestors(moved))
 
+    def targets_of(self, paths: Iterable[str]) -> set[str]:
+        """Return the changes that must wait for the deletions among these, because they are the other halves of moves."""
+        deleted = (path for path in paths if self.changes[path] is None and path in self.modified)
+        if not (inodes := {self.modified[path].signature.inode for path in deleted} - {0}):
+            return set()
+        files = ((path, file) for path, file in self.changes.items() if isinstance(file, ScannedFile))
+        moved = (path for path, file in files if file.signature.inode in inodes)
+        return self.changes.keys() & with_ancestors(moved)
+
     def outside(self, subtrees: Set[str] | None) -> Observation:
         """Return what was found outside these subtrees. None stands for everything."""
         if subtrees is None:
@@ -184,6 +193,8 @@ class LocalState:
         if any(found.changes[path] is None for path in timings.keys() - ready):
             ready = {path for path in ready if found.changes[path] is not None}
         ready -= found.sources_of(timings.keys() - ready)
+        targets = found.targets_of(timings.keys() - ready)
+        ready -= {path for path in targets if now - timings[path].since < busy_timeout_seconds}
         is_same = (ready, found.presence) == (set(self.disk.changes), self.disk.presence) and all(
             before.changes.get(path) == found.changes[path] for path in ready
         )

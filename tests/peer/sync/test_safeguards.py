@@ -11,7 +11,7 @@ import pytest
 
 from peer.manifest import BusyPath, FileEntry, FolderEntry, LinkEntry, Manifest
 from peer.storage.plan import FOLDER_ROW
-from peer.storage.rows import Signature
+from peer.storage.rows import Row, Signature
 from peer.storage.tree_walk import ScannedFile
 from peer.sync.state.local_state import Change, LocalState, Observation
 from testkit.files import arrives, names, read, write
@@ -91,6 +91,20 @@ def test_no_deletion_is_published_while_another_one_has_not_settled() -> None:
     local.record(Observation(changes=early), 0, 2, 60)
     local.record(Observation(changes={**early, "top/deleted later": None}), 5, 2, 60)
     assert set(local.disk.changes) == {"top/new"}
+
+
+def test_the_target_of_a_move_waits_with_its_source_for_a_later_deletion() -> None:
+    local, signature = LocalState(), Signature(1, 1, 7)
+    move: dict[str, Change] = {
+        "top/old": None,
+        "top/new": FOLDER_ROW,
+        "top/new/file": ScannedFile(signature, ctime_ns=1),
+    }
+    modified = {"top/old": Row(bytes(32), signature)}
+    local.record(Observation(changes=move, modified=modified), 0, 2, 60)
+    for now, ready in ((5, set()), (7, {*move, "top/later"})):
+        local.record(Observation(changes={**move, "top/later": None}, modified=modified), now, 2, 60)
+        assert set(local.disk.changes) == ready
 
 
 @pytest.mark.parametrize(("age_seconds", "settled_at"), [(-60, 102), (0.125, 101.875), (60, 101.75)])
