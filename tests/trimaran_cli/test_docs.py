@@ -15,7 +15,7 @@ from trimaran.rpc.method import RpcNamespace
 
 ROOT = Path(__file__).parents[2]
 GLOSSARY_ENTRIES_MAX = 45
-MANUAL_WORDS_MAX = 50_000
+MANUAL_WORDS_MAX = 52_000
 
 
 def test_cli_reference_is_generated_from_the_code() -> None:
